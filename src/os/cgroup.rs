@@ -21,6 +21,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -49,6 +50,9 @@ pub(super) const MADE_FOR: char = '+';
 
 /// Between two looks, where the kernel does not wake us.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
+
+/// So many groups are removed after one [`Group::sum_up`].
+const SUMMED_UP: u32 = 64;
 
 /// File of the state directory that tells where the groups are.
 pub(super) const NOTE: &str = "cgroup";
@@ -444,6 +448,10 @@ impl Group {
 
     /// Removes an empty one, and what was made below it. False: somebody is in it.
     pub fn remove(&self) -> bool {
+        static REMOVED: AtomicU32 = AtomicU32::new(1);
+        if REMOVED.fetch_add(1, Ordering::Relaxed).is_multiple_of(SUMMED_UP) {
+            self.sum_up();
+        }
         if fs::remove_dir(&self.dir).is_err_and(|e| e.raw_os_error() == Some(libc::EBUSY)) {
             if !self.is_empty() {
                 return false;
@@ -456,6 +464,13 @@ impl Group {
             let _ = fs::remove_dir(&self.dir);
         }
         true
+    }
+
+    /// Has the kernel add up the processor time of this group and its siblings. Until somebody asks for that, all that have used some
+    /// are in one list, which it walks along for each that is removed: ten thousand took thirty times as long as a thousand.
+    fn sum_up(&self) {
+        // Nothing but time depends on it.
+        let _ = fs::read(self.home().with_file_name("cpu.stat"));
     }
 
     /// With the directory of the limits.
