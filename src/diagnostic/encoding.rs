@@ -76,8 +76,7 @@ pub fn from_path(path: &Path) -> String {
 
 /// Whether there is something in a text that is not UTF-8.
 pub fn has_raw_bytes(text: &str) -> bool {
-    // All of them begin with this byte.
-    memchr::memchr(0xf4, text.as_bytes()).is_some() && text.contains(|c| raw_byte(c).is_some())
+    !text.is_ascii() && text.contains(|c| raw_byte(c).is_some())
 }
 
 /// The byte that a character stands for.

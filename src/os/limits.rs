@@ -4,6 +4,7 @@
 //! handed down from directory to directory. Under version 1 each controller has a hierarchy of its own with the same
 //! paths, and a process has to be put into each: that is the stage's work.
 
+use std::cell::LazyCell;
 use std::collections::{HashMap, HashSet};
 use std::fs;
 use std::io;
@@ -40,6 +41,12 @@ impl Limits {
     ) -> Result<Vec<PathBuf>, SpawnError> {
         let mut enter = Vec::new();
         let mut missing = Vec::new();
+        // Most groups have no controller, and then there is no limit to be taken back either.
+        let is_bare = LazyCell::new(|| {
+            let controllers = group.and_then(|(_, dir)| fs::read(dir.join("cgroup.controllers")).ok());
+            resources.given().next().is_none()
+                && controllers.is_some_and(|names| names.trim_ascii().is_empty())
+        });
         for controller in Controller::ALL {
             let wanted = resources.given().any(|limit| limit.controller == controller);
             let (dir, ready) = match (controller.home(), group) {
@@ -60,6 +67,7 @@ impl Limits {
                         }
                     }
                 }
+                (Home::V2, Some(_)) if *is_bare => continue,
                 (Home::V2, Some((cgroups, dir))) => {
                     let given = if wanted { hand_down(cgroups.root(), dir, controller) } else { Ok(()) };
                     (dir.to_owned(), given.map_err(|e| (format!("{} controller", controller.name()), e)))

@@ -115,7 +115,10 @@ impl Sinks {
     /// The log file at this place, which others may write to already.
     fn log(&self, file: &Path) -> io::Result<(Arc<LogFile>, ToDisk)> {
         let mut logs = lock(&self.logs);
-        logs.retain(|_, (log, _)| log.strong_count() > 0);
+        // Now and then: a look at all of them for each of thousands took as long as their starts.
+        if logs.len().is_power_of_two() {
+            logs.retain(|_, (log, _)| log.strong_count() > 0);
+        }
         if let Some((log, device)) = logs.get(file)
             && let Some(log) = log.upgrade()
         {
