@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use super::contain;
+use crate::daemon::capacity;
 use crate::daemon::trees::splits;
 use crate::diagnostic::{Diagnostic, Severity, encoding};
 use crate::plan::{Plan, failing, together};
@@ -51,6 +52,10 @@ pub fn run(args: Args) -> ExitCode {
             report::print(&format!("warning: {split}\n"));
             worst = if args.strict { Code::Config } else { worst };
         }
+    }
+    if let Some(warning) = capacity::exceeded(&plans) {
+        report::print(&format!("{warning}\n"));
+        worst = if args.strict { Code::Config } else { worst };
     }
     for wrong in together::contradictions(&plans) {
         report::print(&format!("error: {wrong}\n"));

@@ -4,6 +4,7 @@
 //! the end of all trees. A failure before the trees run ends `woodward run` with its code; after a restart by the
 //! keeper nothing that runs may suffer from it, so the daemon then only ends, and the keeper tries again.
 
+pub(crate) mod capacity;
 #[cfg_attr(not(feature = "full"), path = "without_cluster.rs")]
 mod member;
 mod signals;
@@ -160,6 +161,7 @@ async fn live(args: Args, os: &Os, runs: &Cell<bool>, kept: &OnceCell<Record>) -
     let Begun { plans, warnings, applied, follows } = begin(&args, running)?;
     if !running {
         warnings.iter().for_each(say);
+        capacity::exceeded(&plans).inspect(|warning| say(warning));
     }
     let (loaded, spoilt) = settings(&args, follows)?;
     let settings = loaded.settings.clone();

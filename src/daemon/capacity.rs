@@ -1,0 +1,79 @@
+//! How many services one woodward holds on this host: said before they start, not by the first of them that finds no room.
+
+use nix::sys::resource::{Resource, getrlimit};
+use woodward_keeper::wire::SLOTS;
+
+use crate::plan::{Output, Plan, Probe, WorkerPlan};
+
+/// Descriptors that the keeper sets aside for starts at most; of fewer than four thousand it takes its share.
+const FOR_STARTS: u64 = 1152;
+/// Those of orders that wait for it, at most, and its own.
+const BESIDE: (u64, u64) = (128, 32);
+
+/// A warning with its hint, if these trees are too large. The limit of descriptors is raised first, as it is for a run.
+pub(crate) fn exceeded(plans: &[Plan]) -> Option<String> {
+    // Refused, it is what it is.
+    let _ = woodward_keeper::raise_descriptors();
+    let (allowed, _) = getrlimit(Resource::RLIMIT_NOFILE).ok()?;
+    too_many(plans.iter().flat_map(|plan| &plan.workers), allowed)
+}
+
+fn too_many<'w>(workers: impl Iterator<Item = &'w WorkerPlan>, allowed: u64) -> Option<String> {
+    let (services, theirs) = workers.fold((0, 0), |(n, all), worker| (n + 1, all + descriptors(worker)));
+    if services > SLOTS as u64 {
+        return Some(format!(
+            "warning: cannot run {services} services at once: one woodward has {SLOTS} processes at most\n\
+             hint: share them out among trees that each have a woodward of their own"
+        ));
+    }
+    let needed = theirs + services.min(BESIDE.0) + BESIDE.1;
+    let enough = (needed + FOR_STARTS).next_multiple_of(1000);
+    (needed + FOR_STARTS.min(allowed * 9 / 32) > allowed).then(|| {
+        format!(
+            "warning: cannot run {services} services at once: woodward may have {allowed} descriptors here, and they need more\n\
+             hint: as root `ulimit -Hn {enough}` before it is run, or LimitNOFILE={enough} in its unit"
+        )
+    })
+}
+
+/// Those that keeper or daemon have for a service that runs, whoever has more.
+fn descriptors(worker: &WorkerPlan) -> u64 {
+    let for_each_pipe = match worker.output {
+        Output::Null if !matches!(worker.ready, Some(Probe::Log(_))) => 0,
+        Output::File { .. } => 4,
+        _ => 3,
+    };
+    let pipes = 1 + u64::from(worker.separate_errors);
+    (for_each_pipe * pipes).max(1) + worker.listen.len() as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tree::{self, Options, files::Files};
+
+    fn said(keys: &str, services: usize, allowed: u64) -> Option<String> {
+        let file = std::path::Path::new("/t.toml");
+        let files =
+            Files::of(file, &format!("id = \"t\"\n[[child]]\nid = \"s\"\ncommand = \"sleep 1\"\n{keys}"));
+        let (plan, _) = tree::load(file, &Options { files, ..Options::default() }).expect("a tree");
+        too_many(std::iter::repeat_n(&plan.workers[0], services), allowed)
+    }
+
+    #[test]
+    fn output_that_is_captured_takes_descriptors() {
+        assert_eq!(said("output = \"null\"", 10_000, 20_000), None);
+        assert_eq!(said("", 6000, 20_000), None);
+        assert_eq!(said("", 100, 1024), None);
+        let warning = said("", 8000, 20_000).expect("three for each");
+        assert!(warning.contains("8000 services") && warning.contains("ulimit -Hn 26000"), "{warning}");
+        assert_eq!(said("", 8000, 26_000), None, "as the hint says");
+        assert!(said("stderr = \"separate\"", 6000, 20_000).is_some());
+    }
+
+    #[test]
+    fn no_limit_of_descriptors_makes_the_table_of_the_keeper_larger() {
+        assert_eq!(said("", SLOTS, 1 << 20), None);
+        assert!(said("", SLOTS + 1, 1 << 20).is_some_and(|warning| warning.contains("16384 processes")));
+    }
+}
