@@ -22,6 +22,7 @@ mod journal;
 mod keeper_death;
 mod kills;
 mod luck;
+mod many;
 mod metrics;
 mod moving_in;
 mod nodes;

@@ -16,7 +16,7 @@ use crate::wire::EXTRAS;
 pub(crate) struct Job {
     /// Not 0 as long as the child uses the keeper's memory: the kernel clears it (`CLONE_CHILD_CLEARTID`).
     pub alive: AtomicI32,
-    /// 0, or the [`Step`] that failed in the upper half, its errno in the lower.
+    /// 0, or the [`Step`] that failed in the upper half, its errno in the lower; until the child runs, what holds if it never does.
     pub outcome: AtomicU64,
     pub head: Head,
     pub program: *const c_char,
@@ -55,13 +55,20 @@ const CLOSE_RANGE_CLOEXEC: usize = 4;
 pub(crate) unsafe extern "C" fn begin(job: usize) -> ! {
     // SAFETY: the caller's promise.
     let job = unsafe { &*(job as *const Job) };
+    job.outcome.store(0, Ordering::Release);
     // SAFETY: every pointer of the job leads into its slot; see `run`.
     let (step, errno) = unsafe { run(job) };
-    job.outcome.store((step as u64) << 32 | errno as u64, Ordering::Release);
+    job.outcome.store(failed(step, errno as i32), Ordering::Release);
     loop {
         // SAFETY: ends this process only.
         unsafe { raw(libc::SYS_exit_group, [127, 0, 0, 0, 0]) };
     }
+}
+
+/// As [`Job::outcome`] has it.
+#[inline(always)]
+pub(crate) fn failed(step: Step, errno: i32) -> u64 {
+    (step as u64) << 32 | errno as u32 as u64
 }
 
 /// Five arguments, zeros behind those given.

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicI32, AtomicU64, Ordering};
 use crate::child::{self, Job, PID_DIGITS};
 use crate::image::{Checked, Head, MAX_IMAGE, Stdin, Step};
 use crate::sys;
-use crate::wire::EXTRAS;
+use crate::wire::{EXTRAS, KILLED_ON_ENTRY};
 
 /// Nanoseconds after which a start no longer keeps others waiting.
 pub(crate) const HANGING: u64 = 100_000_000;
@@ -404,7 +404,7 @@ fn load(slot: &mut Slot, start: &Start) -> Result<Job, Failure> {
     let argv = at(table_at).cast();
     Ok(Job {
         alive: AtomicI32::new(1),
-        outcome: AtomicU64::new(0),
+        outcome: AtomicU64::new(start.cgroup.map_or(0, |_| child::failed(Step::Cgroup, KILLED_ON_ENTRY))),
         head: Head { ..head },
         program: at(head.program as usize).cast(),
         directory: at(head.directory as usize).cast(),

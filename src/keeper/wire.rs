@@ -37,6 +37,8 @@ pub const SLOTS: usize = 16 << 10;
 pub const MAX_HELD: usize = 4 << 10;
 /// Log pipes the keeper can hold.
 pub const LOGS: usize = 16 << 10;
+/// What a start fails with at the step of its control group if the process was killed there before its first instruction.
+pub const KILLED_ON_ENTRY: i32 = libc::EOWNERDEAD;
 
 const HEAD: usize = 16;
 

@@ -7,8 +7,8 @@
 //!             └ woodward.self: keeper and daemon, while the group hands controllers down (see [`super::limits`])
 //! ```
 //!
-//! The number is that of the generation for which the group was made. The next one goes into the same if nobody was ever killed
-//! there by `cgroup.kill`, and nobody is left in it: making and removing groups costs more than deciding. No id has a `+` in it.
+//! The number is that of the generation for which the group was made. The next one goes into the same if woodward has never used
+//! its `cgroup.kill`, and nobody is left in it: making and removing groups costs more than deciding. No id has a `+` in it.
 //! A service whose stop leaves others alone has `acs/naming/17`, and the limits on `acs/naming`: they are for those who were left
 //! alone, too. The release of November 2026 had all services so; those that it has started stay there.
 //!
@@ -140,7 +140,7 @@ impl Cgroups {
 
     /// The same for a service that may leave processes behind: the limits of all its generations are above them.
     pub fn group_below(&self, path: &str, generation: u64) -> Group {
-        Group { is_below: true, ..Group::new(self.as_first_release(path, generation)) }
+        Group::made(self.as_first_release(path, generation), true)
     }
 
     /// The groups in which an earlier daemon has started these generations. Each directory is read once: there may be thousands.
@@ -220,14 +220,14 @@ fn served_by(keeper: i32) -> Option<PathBuf> {
 /// bound to a right to run that stands.
 pub(super) fn left_alone(all: &[Group], has_right: impl Fn(&Group) -> bool) -> Vec<Group> {
     let groups = all.iter().filter_map(|mark| {
-        let group = Group::new(mark.dir.parent()?.to_owned());
-        let by_right = mark.dir.ends_with(LEFT_BY_RIGHT) && has_right(&group);
-        (by_right || mark.dir.ends_with(LEFT_ALONE)).then_some(group)
+        let group = Group::new(mark.directory().parent()?.to_owned());
+        let by_right = mark.directory().ends_with(LEFT_BY_RIGHT) && has_right(&group);
+        (by_right || mark.directory().ends_with(LEFT_ALONE)).then_some(group)
     });
     groups.filter(|group| !group.is_empty()).collect()
 }
 
-/// What `cgroup.kill` was used for: the kernel then kills what is cloned into the group later, too.
+/// What `cgroup.kill` was used for: some kernels then kill what is cloned into the group later, too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kills {
     /// Nobody.
@@ -240,11 +240,14 @@ enum Kills {
 
 /// The directory of a generation, or of several that followed each other.
 #[derive(Clone, Debug)]
-pub(super) struct Group {
-    dir: PathBuf,
+pub(super) struct Group(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    dir: Box<Path>,
     /// The limits are in the directory above.
     is_below: bool,
-    shared: Arc<Mutex<Shared>>,
+    shared: Mutex<Shared>,
 }
 
 /// What all who have a group know of it.
@@ -255,9 +258,15 @@ struct Shared {
     open: Weak<KeptOpen>,
 }
 
+impl Drop for Shared {
+    fn drop(&mut self) {
+        KeptOpen::close(&self.open);
+    }
+}
+
 impl PartialEq for Group {
     fn eq(&self, other: &Group) -> bool {
-        self.dir == other.dir
+        self.0.dir == other.0.dir
     }
 }
 
@@ -268,44 +277,58 @@ impl Group {
     }
 
     fn new(dir: PathBuf) -> Group {
-        let shared = Shared { kills: Kills::Never, open: Weak::new() };
-        Group { dir, is_below: false, shared: Arc::new(Mutex::new(shared)) }
+        Group::made(dir, false)
+    }
+
+    fn made(dir: PathBuf, is_below: bool) -> Group {
+        let shared = Mutex::new(Shared { kills: Kills::Never, open: Weak::new() });
+        // A copy: what is cut off a longer one leaves a hole that is too small for anything.
+        Group(Arc::new(Inner { dir: dir.as_path().into(), is_below, shared }))
     }
 
     /// Where it is.
     pub fn directory(&self) -> &Path {
-        &self.dir
+        &self.0.dir
     }
 
     /// For which generation it was made.
     pub fn number(&self) -> Option<u64> {
-        let name = self.dir.file_name()?.to_str()?;
+        let name = self.directory().file_name()?.to_str()?;
         name.rsplit_once(MADE_FOR).map_or(name, |(_, number)| number).parse().ok()
     }
 
     /// The directory that has the limits.
     pub fn home(&self) -> &Path {
-        self.dir.parent().filter(|_| self.is_below).unwrap_or(&self.dir)
+        self.directory().parent().filter(|_| self.0.is_below).unwrap_or(self.directory())
     }
 
     /// Opens it for a generation after the one that was there before, of whom nobody is left. `None`: it is not as a new one, for
-    /// there are groups below it, or the kernel kills those who come.
+    /// there are groups below it, it is frozen, or the kernel may kill those who come.
     pub fn open_again(&self) -> Option<Arc<OwnedFd>> {
+        let open = self.kept_open()?;
+        // It cannot be read if somebody has removed the group.
+        let is_frozen = says(&open.events, b"frozen 1").ok()?;
+        // Two links: its own name, and its own dot.
+        (!is_frozen && fstat(&open.directory).ok()?.st_nlink == 2).then(|| open.directory.clone())
+    }
+
+    /// Its service runs: it is opened for the next generation now, if that closes no other.
+    pub fn open_ahead(&self) {
+        if !self.0.is_below && KeptOpen::has_room() {
+            self.kept_open();
+        }
+    }
+
+    /// `None`: nobody is to be started in it again.
+    fn kept_open(&self) -> Option<Arc<KeptOpen>> {
         let mut shared = self.shared();
         if shared.kills != Kills::Never {
             return None;
         }
-        let directory = match shared.open.upgrade() {
-            // Somebody may have removed it.
-            Some(open) => open.events.read_at(&mut [0], 0).is_ok().then(|| open.directory.clone())?,
-            None => {
-                let directory = Arc::new(open_directory(&self.dir).ok()?);
-                shared.open = KeptOpen::keep(&self.dir, directory.clone());
-                directory
-            }
-        };
-        // Two links: its own name, and its own dot.
-        (fstat(&directory).ok()?.st_nlink == 2).then_some(directory)
+        let open =
+            shared.open.upgrade().or_else(|| KeptOpen::keep(open_directory(self.directory()).ok()?))?;
+        shared.open = Arc::downgrade(&open);
+        Some(open)
     }
 
     /// Somebody else may have written to its `cgroup.kill`.
@@ -313,14 +336,19 @@ impl Group {
         self.shared().kills = Kills::Used;
     }
 
+    /// Whether that is known, or woodward has done so.
+    pub fn was_killed(&self) -> bool {
+        self.shared().kills != Kills::Never
+    }
+
     fn shared(&self) -> MutexGuard<'_, Shared> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Makes it, if need be, and opens it for a start.
     pub fn open(&self) -> io::Result<OwnedFd> {
-        let mut dir = &self.dir;
-        let below = self.dir.join(AGAIN);
+        let mut dir = self.directory();
+        let below = self.directory().join(AGAIN);
         let mut shared = self.shared();
         if shared.kills != Kills::Never {
             // A new one below it, where the limits hold too.
@@ -347,13 +375,13 @@ impl Group {
     /// Takes in a main process and whom it has started, if nobody was ever here: the woodward that has started them had no groups,
     /// or where they are is no longer known.
     pub fn take_in(&self, main: i32) {
-        if self.dir.is_dir() || fs::create_dir_all(&self.dir).is_err() {
+        if self.directory().is_dir() || fs::create_dir_all(self.directory()).is_err() {
             return;
         }
         // Each before those below it: whom it starts from then on is here, too.
         let mut processes = vec![main];
         while let Some(pid) = processes.pop() {
-            if fs::write(self.dir.join("cgroup.procs"), pid.to_string()).is_ok() {
+            if fs::write(self.directory().join("cgroup.procs"), pid.to_string()).is_ok() {
                 processes.extend(process_tree::children(pid));
             }
         }
@@ -365,7 +393,7 @@ impl Group {
         if let Some(open) = open {
             return is_empty(&open.events);
         }
-        match File::open(self.dir.join("cgroup.events")) {
+        match File::open(self.directory().join("cgroup.events")) {
             Ok(events) => is_empty(&events),
             Err(e) => is_removed(&e),
         }
@@ -375,18 +403,18 @@ impl Group {
     /// that it is bound to.
     pub fn leave_alone(&self, by_right: bool) {
         // Without it the next daemon kills them.
-        let _ = fs::create_dir(self.dir.join(if by_right { LEFT_BY_RIGHT } else { LEFT_ALONE }));
+        let _ = fs::create_dir(self.directory().join(if by_right { LEFT_BY_RIGHT } else { LEFT_ALONE }));
     }
 
     /// Whether some daemon has said so.
     pub fn is_left_alone(&self) -> bool {
-        [LEFT_ALONE, LEFT_BY_RIGHT].iter().any(|mark| self.dir.join(mark).is_dir())
+        [LEFT_ALONE, LEFT_BY_RIGHT].iter().any(|mark| self.directory().join(mark).is_dir())
     }
 
     /// SIGKILL to everything in it. Kernels before 5.14 have no `cgroup.kill`.
     pub fn kill(&self) {
         self.may_have_been_killed();
-        match fs::write(self.dir.join("cgroup.kill"), "1") {
+        match fs::write(self.directory().join("cgroup.kill"), "1") {
             Err(e) if e.kind() == io::ErrorKind::NotFound => self.signal(libc::SIGKILL),
             _ => {}
         }
@@ -394,13 +422,13 @@ impl Group {
 
     /// The processes in it.
     pub fn processes(&self) -> Vec<i32> {
-        let text = fs::read_to_string(self.dir.join("cgroup.procs")).unwrap_or_default();
+        let text = fs::read_to_string(self.directory().join("cgroup.procs")).unwrap_or_default();
         text.lines().filter_map(|pid| pid.parse().ok()).collect()
     }
 
     /// The processes in it and below it.
     pub fn all_processes(&self) -> Vec<i32> {
-        let below = fs::read_dir(&self.dir).into_iter().flatten().flatten();
+        let below = fs::read_dir(self.directory()).into_iter().flatten().flatten();
         let below = below.filter(|e| e.file_type().is_ok_and(|t| t.is_dir())).map(|e| Group::new(e.path()));
         self.processes().into_iter().chain(below.flat_map(|group| group.all_processes())).collect()
     }
@@ -423,7 +451,7 @@ impl Group {
     }
 
     async fn watch(&self, kill: bool) -> io::Result<()> {
-        let events = File::open(self.dir.join("cgroup.events"))?;
+        let events = File::open(self.directory().join("cgroup.events"))?;
         // SAFETY: a file's descriptor stays the same and open as long as the file.
         let events = unsafe { AsyncFd::register_with_interest(events, Interest::PRIORITY) }?;
         while !is_empty(events.get_ref()) {
@@ -452,16 +480,16 @@ impl Group {
         if REMOVED.fetch_add(1, Ordering::Relaxed).is_multiple_of(SUMMED_UP) {
             self.sum_up();
         }
-        if fs::remove_dir(&self.dir).is_err_and(|e| e.raw_os_error() == Some(libc::EBUSY)) {
+        if fs::remove_dir(self.directory()).is_err_and(|e| e.raw_os_error() == Some(libc::EBUSY)) {
             if !self.is_empty() {
                 return false;
             }
-            for entry in fs::read_dir(&self.dir).into_iter().flatten().flatten() {
+            for entry in fs::read_dir(self.directory()).into_iter().flatten().flatten() {
                 if entry.file_type().is_ok_and(|t| t.is_dir()) {
                     Group::new(entry.path()).remove();
                 }
             }
-            let _ = fs::remove_dir(&self.dir);
+            let _ = fs::remove_dir(self.directory());
         }
         true
     }
@@ -476,7 +504,7 @@ impl Group {
     /// With the directory of the limits.
     pub fn remove_all(&self) -> bool {
         let is_gone = self.remove();
-        if self.is_below {
+        if self.0.is_below {
             let _ = fs::remove_dir(self.home());
         }
         is_gone
@@ -499,11 +527,14 @@ fn open_directory(dir: &Path) -> io::Result<OwnedFd> {
 }
 
 fn is_empty(events: &File) -> bool {
+    says(events, b"populated 1").map_or_else(|e| is_removed(&e), |populated| !populated)
+}
+
+/// Whether a `cgroup.events` has this line.
+fn says(events: &File, line: &[u8]) -> io::Result<bool> {
     let mut text = [0; 128];
-    match events.read_at(&mut text, 0) {
-        Ok(n) => !text[..n].windows(11).any(|w| w == b"populated 1"),
-        Err(e) => is_removed(&e),
-    }
+    let length = events.read_at(&mut text, 0)?;
+    Ok(text[..length].split(|&byte| byte == b'\n').any(|has| has == line))
 }
 
 /// Whether a file of a group could not be read because the group is no more.

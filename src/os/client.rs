@@ -20,6 +20,7 @@ use std::time::Duration;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::{Notify, mpsc};
 use woodward_keeper::drain::Turn;
+use woodward_keeper::image::Step;
 use woodward_keeper::wire::{self, Order, Records, Report, State};
 
 use super::cgroup::{self, Cgroups, Group};
@@ -58,6 +59,9 @@ pub(super) struct Client {
     /// See [`super::Os::on_leftovers`].
     leftovers: Mutex<Option<Arc<Hear>>>,
 }
+
+/// How a start stands whose process was killed before its first instruction.
+const KILLED_ON_ENTRY: State = State::Failed { step: Step::Cgroup as u8, errno: wire::KILLED_ON_ENTRY };
 
 type Hear = dyn Fn(u64, String) + Send + Sync;
 
@@ -429,6 +433,7 @@ impl Client {
         let place = &mut table.slots[slot as usize];
         if (place.generation, place.stage) == (generation, Stage::Asked) {
             place.stage = Stage::Idle;
+            self.undefine(&mut table, slot);
             drop(table);
             let source = io::Error::other("another generation is still there");
             let error = SpawnError::Step { step: "start".to_owned(), source };
@@ -438,6 +443,9 @@ impl Client {
 
     /// The keeper says how a slot stands.
     fn entry(&self, slot: u32, generation: u64, state: State, pid: i32) {
+        if state == KILLED_ON_ENTRY && self.start_again(slot, generation) {
+            return;
+        }
         if let State::Ended(_) = state {
             let mut table = self.lock();
             let place = table.slots.get_mut(slot as usize).filter(|p| p.generation == generation);
@@ -454,6 +462,9 @@ impl Client {
             return;
         };
         let (path, role, before) = (place.path.clone(), place.role, place.stage);
+        if let Some(defined) = &mut place.defined {
+            (defined.under_way, defined.again) = (None, None);
+        }
         match (place.followed, state) {
             (Some(followed), _) if followed == pid => place.followed = None,
             // That of the former main process: the keeper has not heard of the other one yet.
@@ -509,17 +520,12 @@ impl Client {
             }
         }
         if role == Role::Main
-            && state == State::Ended(ExitStatus::Signal(libc::SIGKILL))
-            && let Some(child) = table.children.get(&path).filter(|c| c.generation == generation)
-        {
-            child.group.iter().for_each(Group::may_have_been_killed);
-        }
-        if role == Role::Main
-            && before == Stage::Asked
             && let Some(child) = table.children.get_mut(&path).filter(|c| c.generation == generation)
-            && pid > 0
         {
-            child.leader = pid;
+            child.killed = state == State::Ended(ExitStatus::Signal(libc::SIGKILL));
+            if before == Stage::Asked && pid > 0 {
+                child.leader = pid;
+            }
         }
         drop(table);
         for event in events {
@@ -553,12 +559,15 @@ impl Client {
             self.hear_words();
         }
         self.tidy();
-        self.undefine(&mut self.lock(), slot);
+        let mut table = self.lock();
+        self.undefine(&mut table, slot);
+        let child = table.children.get(&table.slots[slot as usize].path);
+        child.and_then(|child| child.group.as_ref()).inspect(|group| group.open_ahead());
     }
 
     /// What this start executes is no longer needed.
     fn undefine(&self, table: &mut Table, slot: u32) {
-        if table.slots[slot as usize].defined.take().is_some_and(|defined| defined.in_message.is_none()) {
+        if table.slots[slot as usize].defined.take().is_some_and(|defined| defined.in_file) {
             self.order(table, &Order::Undefine { slot }, Vec::new());
         }
     }

@@ -159,6 +159,12 @@ impl Os {
         self.client.launch(launch);
     }
 
+    /// How many more starts may be asked for until the keeper has answered some. More are taken, too, and each of them has
+    /// descriptors as long as it waits.
+    pub(crate) fn room_for_starts(&self) -> usize {
+        self.client.room_for_starts()
+    }
+
     /// Sends a signal. A generation that is no longer there gets nothing.
     pub fn signal(&self, path: &str, generation: u64, role: Role, signal: i32, scope: Scope) {
         self.client.signal(path, generation, role, signal, scope);

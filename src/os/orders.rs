@@ -18,9 +18,9 @@ use super::{Launch, Role, Scope, Sink, SpawnError, clock, limits, stage};
 use crate::plan::KillMode;
 use crate::plan::resources::Resources;
 
-/// So many images at most are in the keeper's memory at once. When thousands of services start they would leave it full of holes,
-/// which no other start needs: the rest is in files.
-const IN_MESSAGES: usize = 128;
+/// So many starts may wait for the keeper: more than can hang there in their exec. Of those that are asked for all the same, the
+/// images are in files: thousands would leave the keeper's memory full of holes.
+const UNDER_WAY: usize = 128;
 
 impl Client {
     pub fn lock(&self) -> MutexGuard<'_, Table> {
@@ -91,6 +91,11 @@ impl Client {
         table.free.insert(slot);
     }
 
+    /// See [`super::Os::room_for_starts`].
+    pub fn room_for_starts(&self) -> usize {
+        UNDER_WAY.saturating_sub(self.lock().starts_under_way())
+    }
+
     /// See [`super::Os::launch`].
     pub fn launch(&self, mut launch: Launch) {
         if let Some(left) = self.left_of_former(&launch) {
@@ -138,8 +143,17 @@ impl Client {
             // Somebody starts a service while all is to end: nothing may be removed beside that.
             table.remover.take().into_iter().for_each(Remover::finish);
         }
+        if program.resources.memory_max.is_some()
+            && let Some(former) = table.children.get(&program.path).filter(|former| former.killed)
+        {
+            // If that was for want of memory, what it has left in shared memory must not count against the next one.
+            former.group.iter().filter(|group| !group.was_killed()).for_each(Group::may_have_been_killed);
+        }
         let opened = self.enter_generation(table, &program.path, generation, role, *kill);
-        let group = table.children.get(&program.path).and_then(|child| child.group.clone());
+        let child = table.children.get(&program.path);
+        let group = child.and_then(|child| child.group.clone());
+        let is_used = opened.is_some() || child.is_some_and(|child| child.killed);
+        let again = is_used.then(|| descriptors.clone());
         let open = |group: &Group| opened.map_or_else(|| group.open().map(Arc::new), Ok);
         let directory = group.as_ref().map(open).transpose().map_err(|e| step("control group", e))?;
         let home = self.cgroups.as_ref().zip(group.as_ref().map(Group::home));
@@ -185,34 +199,71 @@ impl Client {
             return Err(step("start", io::Error::other("path too long")));
         }
         let (name, with_output) = (name.as_bytes(), output.is_some());
-        let few = Arc::strong_count(&table.in_messages) <= IN_MESSAGES;
-        let in_message = (few && image.len() <= wire::IMAGE).then(|| table.in_messages.clone());
+        let in_file = table.starts_under_way() >= UNDER_WAY || image.len() > wire::IMAGE;
         let mut travelling = Vec::new();
         // Acknowledgement, definition and start wake the keeper once.
-        if !table.message.has_room_for(text.len() + in_message.as_ref().map_or(0, |_| image.len())) {
+        if !table.message.has_room_for(text.len() + if in_file { 0 } else { image.len() }) {
             self.send_waiting(table);
         }
-        if in_message.is_some() {
-            table.message.order(&Order::DefineOnce { slot, name, image: &image, output: with_output });
-        } else {
+        if in_file {
             travelling.push(Descriptor::Own(memory(&image).map_err(|e| step("image", e))?));
             let image = image.len() as u32;
             table.message.order(&Order::Define { slot, name, image, output: with_output });
+        } else {
+            table.message.order(&Order::DefineOnce { slot, name, image: &image, output: with_output });
         }
         travelling.extend(output.clone().map(Descriptor::Shared));
-        let defined = Defined { attempt: Attempt::new(program, file), in_message };
-        table.slots[slot as usize].defined = Some(Box::new(defined));
 
         let cgroup = directory.is_some();
         table.message.order(&Order::Spawn { slot, generation, cgroup, targets, additions: &text });
         travelling.extend(directory.map(Descriptor::Shared));
         travelling.extend(descriptors.drain(..).map(|(_, fd)| Descriptor::Shared(fd)));
         self.post(table, travelling);
+
+        let again = again.map(|descriptors| Launch {
+            program: program.clone(),
+            generation,
+            role,
+            additions: std::mem::take(additions),
+            output: output.take(),
+            descriptors,
+            kill: *kill,
+            sink: Box::new(drop),
+        });
+        let (attempt, under_way) = (Attempt::new(program, file), Some(table.under_way.clone()));
         let place = &mut table.slots[slot as usize];
+        place.defined = Some(Box::new(Defined { attempt, in_file, under_way, again }));
         (place.generation, place.stage, place.pid, place.followed) = (generation, Stage::Asked, 0, None);
         place.staging = watch.map_or(Staging::None, Staging::Waiting);
         place.sink = Some(std::mem::replace(sink, Box::new(drop)));
         Ok(())
+    }
+
+    /// The process of this slot was killed in a group that others had before it, and has never run: somebody else has used its
+    /// `cgroup.kill`. It is started in a new one below that. False: it is not to be tried again.
+    pub fn start_again(&self, slot: u32, generation: u64) -> bool {
+        let mut table = self.lock();
+        let place = table.slots.get_mut(slot as usize);
+        let Some(place) = place.filter(|p| (p.generation, p.stage) == (generation, Stage::Asked)) else {
+            return false;
+        };
+        let again = place.defined.as_mut().and_then(|defined| defined.again.take());
+        let Some(again) = again else { return false };
+        let child = table.children.get(&again.program.path).filter(|child| child.generation == generation);
+        // Where woodward itself has killed, it has meant that.
+        let Some(group) = child.and_then(|child| child.group.as_ref()).filter(|group| !group.was_killed())
+        else {
+            return false;
+        };
+        group.may_have_been_killed();
+        let place = &mut table.slots[slot as usize];
+        let Some(sink) = place.sink.take() else { return false };
+        (place.stage, place.owed, place.staging) = (Stage::Idle, true, Staging::None);
+        // The keeper takes a generation once for as long as it knows the name.
+        self.release(&mut table, slot);
+        drop(table);
+        self.launch(Launch { sink, ..again });
+        true
     }
 
     /// This generation is now the path's. The group of the one before, if it begins there; else it has a new one, and the other is to
@@ -225,19 +276,7 @@ impl Client {
         role: Role,
         kill: KillMode,
     ) -> Option<Arc<OwnedFd>> {
-        let new = || Child {
-            generation: 0,
-            kill,
-            group: None,
-            used_before: Some(0),
-            shares_since: None,
-            starved_before: 0,
-            leader: 0,
-            empty: true,
-            asked: false,
-            commanded: Commanded::No,
-        };
-        let child = table.children.entry(path.clone()).or_insert_with(|| Box::new(new()));
+        let child = table.children.entry(path.clone()).or_insert_with(|| Box::new(Child::new(0, kill)));
         let mut opened = None;
         if child.generation != generation {
             // Who is left alone may not be taken for a process of the next generation.
@@ -258,16 +297,11 @@ impl Client {
             let starved = left_home.and_then(limits::starved_in).unwrap_or(0);
             table.stale.extend(former);
             **child = Child {
-                generation,
-                kill,
                 group,
                 used_before: (!stays).then_some(0),
                 shares_since: stays.then(clock::now),
                 starved_before: child.starved_before + starved,
-                leader: 0,
-                empty: true,
-                asked: false,
-                commanded: Commanded::No,
+                ..Child::new(generation, kill)
             };
         }
         child.empty = false;
@@ -323,10 +357,12 @@ impl Client {
         let child = table.children.get_mut(path).filter(|c| c.generation == generation);
         let Some(child) = child else { return };
         child.asked |= scope == Scope::All;
-        match (scope, &child.group) {
+        let (group, slot) = (child.group.clone(), table.find(path, role));
+        slot.inspect(|&slot| table.start_once(slot));
+        match (scope, group) {
             (Scope::All, Some(group)) => group.signal(signal),
             _ => {
-                let Some(slot) = table.find(path, role) else { return };
+                let Some(slot) = slot else { return };
                 let (signal, group) = (signal as u8, scope == Scope::All);
                 self.order(&mut table, &Order::Signal { slot, generation, signal, group }, Vec::new());
             }

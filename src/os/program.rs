@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use nix::unistd::{Gid, Uid};
 use woodward_keeper::image::{self, Ids, Image, Step};
+use woodward_keeper::wire::KILLED_ON_ENTRY;
 
 use super::{Program, SpawnError};
 use crate::diagnostic::encoding;
@@ -306,6 +307,10 @@ pub(super) fn explain(attempt: &Attempt, step: u8, errno: i32) -> SpawnError {
         Some(Step::Groups) => at("groups of user", &identity.user),
         Some(Step::Limits) => "limits".to_owned(),
         Some(Step::Nice) => format!("nice {}", identity.nice.unwrap_or(0)),
+        Some(Step::Cgroup) if errno == KILLED_ON_ENTRY => {
+            let source = io::Error::other("the new process was killed before it began");
+            return SpawnError::Step { step: "control group".to_owned(), source };
+        }
         Some(Step::Cgroup) => "control group".to_owned(),
         Some(Step::Session) => "session".to_owned(),
         Some(Step::Descriptors) => "descriptors".to_owned(),

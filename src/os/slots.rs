@@ -12,7 +12,7 @@ use super::program::Attempt;
 use super::remover::Remover;
 use super::socket::Descriptor;
 use super::stage::Watch;
-use super::{ExitStatus, Found, Role, Sink, SpawnError};
+use super::{ExitStatus, Found, Launch, Role, Sink, SpawnError};
 use crate::plan::KillMode;
 
 /// Separates the path from the number in the name of a helper.
@@ -31,8 +31,8 @@ pub(super) struct Table {
     pub found_groups: HashMap<Arc<str>, Group>,
     /// Orders that go with the next ones, as long as it is corked.
     pub message: Message,
-    /// Shared by all starts under way whose images the keeper has in its memory.
-    pub in_messages: Arc<()>,
+    /// Shared by all starts of which the keeper has not said yet how they went.
+    pub under_way: Arc<()>,
     pub corked: bool,
     pub queue: VecDeque<(Vec<u8>, Vec<Descriptor>)>,
     pub logs: Vec<bool>,
@@ -89,9 +89,12 @@ pub(super) enum Stage {
 /// What the start under way executes.
 pub(super) struct Defined {
     pub attempt: Attempt,
-    /// It went along in a message, as one of [`Table::in_messages`]. `None`: the keeper has it in a file, until it hears that it is
-    /// no longer needed.
-    pub in_message: Option<Arc<()>>,
+    /// The keeper has it in a file, until it hears that it is no longer needed; else it went along in the message.
+    pub in_file: bool,
+    /// As long as it is one of [`Table::under_way`].
+    pub under_way: Option<Arc<()>>,
+    /// It goes into a group that others had before it: the same start without its sink, should the kernel let nobody in there.
+    pub again: Option<Launch>,
 }
 
 /// Whether a stop command runs.
@@ -117,6 +120,8 @@ pub(super) struct Child {
     pub starved_before: u64,
     /// Its main process, also when it has ended.
     pub leader: i32,
+    /// That has ended by SIGKILL.
+    pub killed: bool,
     /// Proved to be empty.
     pub empty: bool,
     /// A stop command runs for it, which is not to be swept away with what its main process leaves.
@@ -126,7 +131,36 @@ pub(super) struct Child {
     pub asked: bool,
 }
 
+impl Child {
+    /// Of a generation that has no process yet.
+    pub fn new(generation: u64, kill: KillMode) -> Child {
+        Child {
+            generation,
+            kill,
+            group: None,
+            used_before: Some(0),
+            shares_since: None,
+            starved_before: 0,
+            leader: 0,
+            killed: false,
+            empty: true,
+            commanded: Commanded::No,
+            asked: false,
+        }
+    }
+}
+
 impl Table {
+    /// How many starts the keeper has not answered.
+    pub fn starts_under_way(&self) -> usize {
+        Arc::strong_count(&self.under_way) - 1
+    }
+
+    /// The start in this slot is not tried once more: whoever kills it means it.
+    pub fn start_once(&mut self, slot: u32) {
+        self.slots[slot as usize].defined.iter_mut().for_each(|defined| defined.again = None);
+    }
+
     /// A line of the snapshot; what it means for whoever adopts.
     pub fn enter(
         &mut self,

@@ -375,12 +375,12 @@ async fn who_is_left_alone_lives_on_under_later_daemons_and_the_group_goes_with_
 }
 
 #[tokio::test]
-async fn a_generation_goes_into_the_group_of_the_one_before_unless_somebody_was_killed_or_left_alone_there() {
+async fn a_generation_goes_into_the_group_of_the_one_before_unless_somebody_was_left_there() {
     let bed = bed().await;
     let busy = "i=0; while [ $i -lt 200000 ]; do i=$((i + 1)); done; exit 1";
     for (path, script, kill, same) in [
         ("t/crash", busy, KillMode::Mixed, true),
-        ("t/killed", "kill -9 $$", KillMode::Mixed, false),
+        ("t/killed", &busy.replace("exit 1", "kill -9 $$"), KillMode::Mixed, true),
         ("t/left", "sleep 1000 & exit 1", KillMode::Mixed, false),
         ("t/alone", "exit 1", KillMode::Process, false),
     ] {
@@ -427,6 +427,95 @@ async fn a_generation_goes_into_the_group_of_the_one_before_unless_somebody_was_
     }
 }
 
+impl Bed {
+    /// The group of a first generation that has killed itself.
+    async fn killed_in(&self, path: &str, change: impl FnOnce(&mut Program)) -> cgroup::Group {
+        let mut program = program(path, &["sh", "-c", "kill -9 $$"]);
+        change(&mut program);
+        let mut events = self.launch(program, 1);
+        events.started().await;
+        assert_eq!(events.emptied().await, ExitStatus::Signal(libc::SIGKILL));
+        self.os.client.group(path, 1).expect("a control group")
+    }
+}
+
+/// Writes into a file of a group, as somebody else would.
+fn set(group: &cgroup::Group, file: &str, value: &str) {
+    std::fs::write(group.directory().join(file), value).expect("the kernel takes it");
+}
+
+async fn until(condition: impl Fn() -> bool) {
+    let holds = async {
+        while !condition() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, holds).await.expect("it holds in time");
+}
+
+#[tokio::test]
+async fn a_service_starts_again_though_somebody_else_has_killed_or_frozen_its_group() {
+    let bed = bed().await;
+    for (path, file) in [("t/killed", "cgroup.kill"), ("t/frozen", "cgroup.freeze")] {
+        set(&bed.killed_in(path, |_| ()).await, file, "1");
+        let mut events = bed.launch(program(path, &["sh", "-c", "exit 7"]), 2);
+        events.started().await;
+        assert_eq!(events.emptied().await, ExitStatus::Code(7), "{path}");
+    }
+}
+
+/// Some kernels do that to all who come into a group whose `cgroup.kill` was used; in a frozen group it can be done on every one.
+#[tokio::test]
+async fn who_is_killed_before_its_first_instruction_is_started_once_more_unless_woodward_has_meant_it() {
+    let bed = bed().await;
+    for (path, by_woodward) in [("t/other", false), ("t/own", true)] {
+        let group = bed.killed_in(path, |_| ()).await;
+        set(&group, "cgroup.freeze", "1");
+        let hook = program(path, &["sh", "-c", "exit $CODE"]);
+        let mut events = bed.launch_as(hook, 1, |launch| {
+            (launch.role, launch.additions) = (Role::Helper(1), vec![("CODE", "7".to_owned())]);
+        });
+        until(|| !group.processes().is_empty()).await;
+        if by_woodward {
+            bed.os.kill(path, 1);
+            assert!(events.failed().await.to_string().contains("killed before it began"));
+        } else {
+            set(&group, "cgroup.kill", "1");
+            until(|| group.processes().is_empty()).await;
+            set(&group, "cgroup.freeze", "0");
+            events.started().await;
+            assert_eq!(events.exited().await, ExitStatus::Code(7));
+        }
+    }
+}
+
+#[tokio::test]
+async fn who_may_have_been_killed_for_memory_gets_a_new_group() {
+    let bed = bed().await;
+    let limit = |program: &mut Program| program.resources.memory_max = Some(1 << 30);
+    let before = bed.killed_in("t/a", limit).await;
+    let mut next = program("t/a", &["true"]);
+    limit(&mut next);
+    bed.launch(next, 2).started().await;
+    assert_ne!(bed.os.client.group("t/a", 2), Some(before));
+}
+
+#[tokio::test]
+async fn the_group_of_a_child_that_is_gone_is_not_kept_open() {
+    let bed = bed().await;
+    let place = bed.killed_in("t/a", |_| ()).await.directory().to_string_lossy().into_owned();
+    let mut events = bed.launch(program("t/a", &["true"]), 2);
+    events.started().await;
+    events.emptied().await;
+    bed.os.forget("t/a");
+    let is_open = || {
+        let all = std::fs::read_dir("/proc/self/fd").expect("our own").flatten();
+        all.filter_map(|fd| std::fs::read_link(fd.path()).ok())
+            .any(|to| to.to_string_lossy().starts_with(&place))
+    };
+    until(|| !is_open()).await;
+}
+
 #[tokio::test]
 async fn who_crashes_over_and_over_stays_in_one_group_until_it_is_removed_or_has_others_below_it() {
     let bed = bed().await;
@@ -461,12 +550,7 @@ async fn the_group_of_a_generation_that_is_gone_is_removed_at_a_start_through_th
     events.emptied().await;
     assert!(former.directory().exists());
     launch(2).started().await;
-    let gone = async {
-        while former.directory().exists() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, gone).await.expect("it is removed in time");
+    until(|| !former.directory().exists()).await;
 }
 
 #[tokio::test]

@@ -20,6 +20,7 @@ mod group;
 mod keep;
 mod monitoring;
 mod service_action;
+mod starts;
 mod take_over;
 mod tell;
 
@@ -63,6 +64,8 @@ use crate::tree::{self};
 use alarm::Alarm;
 use group::ActiveGroups;
 use keep::Unsaved;
+use starts::Starts;
+use tell::Untold;
 
 /// Effects carried out in one turn.
 const EFFECTS_PER_TURN: usize = 256;
@@ -165,8 +168,11 @@ struct Kernel {
     live: HashMap<Gen, Live>,
     /// Generations whose last word has been heard; they are needed until its effects are carried out.
     gone: Vec<Gen>,
-    /// The start attempt whose fact was the last to be recorded: the start itself follows.
+    /// The start attempt whose fact was the last one: the start itself follows.
     starting: Option<(Gen, Incident)>,
+    starts: Starts,
+    /// Facts that wait for the effect behind them: a start goes out before they are put into words.
+    untold: Vec<Untold>,
     requests: Requests,
     annotations: Annotations,
     /// What services had said of themselves when an earlier daemon wrote it down.
@@ -347,6 +353,8 @@ impl Kernel {
             live: HashMap::new(),
             gone: Vec::new(),
             starting: None,
+            starts: Starts::default(),
+            untold: Vec::new(),
             requests: Requests::default(),
             annotations: Annotations::default(),
             recalled: BTreeMap::new(),
@@ -437,6 +445,7 @@ impl Kernel {
         // A verdict's facts are told before the view shows what came of it.
         self.carry_out(&mut left);
         again |= !self.effects.is_empty();
+        self.admit_waiting();
         match self.is_over() {
             true => self.save_nothing(),
             false => self.save_changes(),
@@ -465,12 +474,13 @@ impl Kernel {
             }
         }
         let next = if fresh { Some(next) } else { self.publisher.deadline() };
-        let dues = [self.engine.next_deadline(), self.monitor.next(), next];
+        let dues = [self.engine.next_deadline(), self.monitor.next(), self.starts.deadline(now), next];
         self.alarm.set(dues.into_iter().flatten().min());
         self.end_if_over();
         // A turn that has started thousands must not keep the room it took.
         self.effects.shrink_to(ROOM);
         self.decided.shrink_to(ROOM);
+        self.untold.shrink_to(ROOM);
         self.inputs.shrink_to(ROOM);
         self.changed.shrink_to(ROOM);
         self.inbox.rest(again);
@@ -555,6 +565,7 @@ impl Kernel {
                 self.let_go(generation, path);
                 self.tell(Event::Ended { generation, exit });
             }
+            WorkerEvent::NoRoom => self.in_turn(generation),
             WorkerEvent::Cause(text) => live.remarks().error = Some(text.into()),
             WorkerEvent::Note(kind, text) => {
                 let (incident, path) = (live.incident.0, &live.worker.child.path);
@@ -668,13 +679,15 @@ impl Kernel {
     }
 
     fn carry_out(&mut self, left: &mut usize) {
-        while *left > 0 {
-            let Some(effect) = self.effects.pop_front() else {
-                self.bury();
-                return;
-            };
+        while *left > 0
+            && let Some(effect) = self.effects.pop_front()
+        {
             *left -= 1;
             self.interpret(effect);
+        }
+        self.take_down_untold();
+        if *left > 0 {
+            self.bury();
         }
     }
 
@@ -700,8 +713,14 @@ impl Kernel {
     }
 
     fn interpret(&mut self, effect: Effect) {
+        if !matches!(effect, Effect::Fact(_) | Effect::Start { .. }) {
+            self.take_down_untold();
+        }
         match effect {
-            Effect::Start { generation, path, key, first } => self.start(generation, path, key, first),
+            Effect::Start { generation, path, key, first } => {
+                self.start(generation, path, key, first);
+                self.take_down_untold();
+            }
             Effect::Open { generation, path } => {
                 if !self.engine.path(path).contains('/') && !self.trees.running.contains(&path) {
                     self.trees.running.push(path);
@@ -740,7 +759,7 @@ impl Kernel {
                     self.requests.answered.push((answer, reply));
                 }
             }
-            Effect::Fact(fact) => self.take_down(&fact),
+            Effect::Fact(fact) => self.tell_later(fact),
             Effect::TreeEnded { path: id, how } => {
                 self.trees.running.retain(|tree| *tree != id);
                 // Stopped along with the daemon: the status of its essential child is the tree's all the same.
@@ -782,6 +801,7 @@ impl Kernel {
         self.note_if_outdated(generation, path, key);
         let Some(child) = self.child(path, key) else {
             // A key nobody knows can only come through the library's `start_child`.
+            self.take_down_untold();
             self.tell(Event::Failed { generation, why: FailedStart::Error });
             return;
         };
@@ -791,6 +811,7 @@ impl Kernel {
         };
         let worker = WorkerState::new(self.context.clone(), child, generation, first, incident);
         self.give_worker(worker, key, incident);
+        self.in_turn(generation);
     }
 
     fn give_worker(&mut self, worker: Arc<WorkerState>, key: Key, incident: Incident) {
@@ -798,10 +819,7 @@ impl Kernel {
         let recalled = self.recalled.remove(&*worker.child.path);
         let recalled = recalled.filter(|notified| notified.generation == generation.0);
         let remarks = recalled.map(|notified| Box::new(Remarks { notified, ..Remarks::default() }));
-        worker.begin();
-        let live = Live { worker, key, incident, panics: 0, watched: None, remarks };
-        self.live.insert(generation, live);
-        self.take_steps(generation);
+        self.live.insert(generation, Live { worker, key, incident, panics: 0, watched: None, remarks });
     }
 
     /// What all generations of a child share; made at its first start.

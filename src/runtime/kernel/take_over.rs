@@ -159,6 +159,7 @@ impl Kernel {
             if let Some(child) = self.make_child(path, key) {
                 let worker = WorkerState::resting(self.context.clone(), child, saved.generation);
                 self.give_worker(worker, key, Incident::default());
+                self.go_on(saved.generation);
                 let (path, generation) = (path.to_owned(), saved.generation);
                 mains.push(adopt::Found { path, generation, key: None, fate: Fate::Ready });
             }
@@ -203,6 +204,7 @@ impl Kernel {
             }
             let worker = WorkerState::adopted(self.context.clone(), child, generation, pid, is_ready);
             self.give_worker(worker, key, Incident::default());
+            self.go_on(generation);
         }
         adopt::Found { path, generation, key: former, fate }
     }
@@ -280,6 +282,7 @@ impl Kernel {
         self.effects.clear();
         self.decided.clear();
         self.changed.clear();
+        self.untold.clear();
         self.starting = None;
         self.publisher.renew();
         self.monitor = HealthMonitor::default();

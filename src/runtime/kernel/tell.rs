@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use woodward_engine::{Exit, Fact, FailedStart, Reason, What};
+use woodward_engine::{Exit, Fact, FailedStart, Reason, Time, What};
 
 use super::super::rows::Running;
 use super::super::sockets;
@@ -14,6 +14,14 @@ use crate::record::fact::{Extras, FactContext, FactLine};
 use crate::record::format::is_within;
 use crate::record::kinds::FactKind;
 use crate::runtime::running_plan::RunningPlan;
+
+/// A fact that is still to be put into words, and when it happened.
+pub(super) struct Untold {
+    fact: Fact,
+    /// Milliseconds since 1970.
+    at: u64,
+    now: Time,
+}
 
 /// What a generation had left behind was killed. After a good end that is most likely a daemon, and whoever runs it will
 /// look for it.
@@ -39,8 +47,23 @@ pub(super) fn secrets<'a>(plans: &'a [Arc<RunningPlan>], path: &str) -> &'a [Str
 }
 
 impl Kernel {
+    /// A fact happens now. If a start is behind it, that goes out first: words take longer than the decision.
+    pub(super) fn tell_later(&mut self, fact: Fact) {
+        if fact.what == What::Starting {
+            self.starting = Some((fact.generation, fact.incident));
+        }
+        self.untold.push(Untold { fact, at: clock::wall(), now: clock::now() });
+    }
+
+    /// Records the facts that have waited, in their order.
+    pub(super) fn take_down_untold(&mut self) {
+        let mut untold = std::mem::take(&mut self.untold);
+        untold.drain(..).for_each(|untold| self.take_down(&untold));
+        self.untold = untold;
+    }
+
     /// Records a fact, with all that is known here besides.
-    pub(super) fn take_down(&mut self, fact: &Fact) {
+    fn take_down(&mut self, Untold { fact, at, now }: &Untold) {
         let left_behind = match fact.what {
             What::Ended { .. } | What::StartFailed { .. } => {
                 self.live.get_mut(&fact.generation).and_then(|live| live.remarks.as_mut()?.left_behind.take())
@@ -48,9 +71,6 @@ impl Kernel {
             _ => None,
         };
         let live = self.live.get(&fact.generation);
-        if fact.what == What::Starting {
-            self.starting = Some((fact.generation, fact.incident));
-        }
         let path = self.engine.path(fact.path);
         let delay = (fact.what == What::Started).then(|| self.annotations.take_delay(&path)).flatten();
         let mut extras = Extras { who: self.requests.asking.as_ref(), backoff: delay, ..Extras::default() };
@@ -89,7 +109,7 @@ impl Kernel {
         }
         extras.error = error.as_ref().map(|error| self.annotations.news(&path, error));
         let engine = &self.engine;
-        let scene = FactContext { at: clock::wall(), now: clock::now(), path: &|id| engine.path(id) };
+        let scene = FactContext { at: *at, now: *now, path: &|id| engine.path(id) };
         let mut line = FactLine::of(fact, &scene, &extras);
         if fact.what == What::Ready {
             // It says what was asked.

@@ -57,6 +57,8 @@ pub(super) enum WorkerEvent {
     Failed(StartError),
     /// Last: it ended and nothing of it is left.
     Ended(Exit),
+    /// It has a process to start, and the keeper has no room for that.
+    NoRoom,
     /// Why it is about to end, if that is known: one clause.
     Cause(String),
     /// A note for the record: a word in snake_case and a clause.

@@ -369,11 +369,17 @@ impl WorkerState {
         self.lock().actor.as_ref().is_some_and(|own| own.get_id() == actor)
     }
 
-    /// Begins, or goes on after a panic in the kernel's turn: a plain one when the kernel looks after it next.
-    pub(in crate::runtime) fn begin(self: &Arc<WorkerState>) {
+    /// Begins, or goes on where it has waited for room: a plain one when the kernel looks after it next.
+    pub(in crate::runtime) fn go_on(self: &Arc<WorkerState>) {
         if !self.is_plain() {
-            self.spawn_actor();
+            self.record(|_| ());
         }
+    }
+
+    /// Its actor has been told to, and has not come to that yet.
+    pub(in crate::runtime) fn is_about_to_go_on(&self) -> bool {
+        let log = self.lock();
+        log.actor.is_some() && (log.unseen || log.step == Step::Opening)
     }
 
     /// Does what is due, in the kernel's turn; nothing for one that has an actor.

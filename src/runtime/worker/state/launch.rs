@@ -123,8 +123,20 @@ impl WorkerState {
         })
     }
 
-    /// Runs a helper; its end is found in the log. Never a next step: it has to be waited for.
+    /// Whether the keeper has room for another start. If not, the same step is taken again when the kernel says so.
+    pub(super) fn finds_room(&self) -> bool {
+        let has_room = self.context.os.room_for_starts() > 0;
+        if !has_room {
+            self.say(WorkerEvent::NoRoom);
+        }
+        has_room
+    }
+
+    /// Runs a helper, if there is room; its end is found in the log. Never a next step: it has to be waited for.
     pub(super) fn help(self: &Arc<WorkerState>, command: &[String], additions: Additions) -> Option<Step> {
+        if !self.finds_room() {
+            return None;
+        }
         let number = {
             let mut log = self.lock();
             log.helpers += 1;

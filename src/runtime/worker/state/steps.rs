@@ -58,10 +58,10 @@ impl WorkerState {
         }
         let hook = self.child.plan.before_start.get(n);
         match (helper, hook) {
-            (Helper::Idle, None) => {
+            (Helper::Idle, None) => self.finds_room().then(|| {
                 self.launch_main();
-                Some(Step::Launching)
-            }
+                Step::Launching
+            }),
             (Helper::Idle, Some(command)) => self.help(command, Vec::new()),
             (Helper::Running(_), _) => None,
             (Helper::Over(end), hook) => match verdict("before_start", hook, end) {
@@ -104,10 +104,13 @@ impl WorkerState {
             Step::Greeting(n) => self.greet(n),
             Step::Commanding => {
                 let aim = self.lock().aim;
-                match self.take_helper() {
-                    Helper::Running(_) if aim < Aim::Kill => None,
-                    Helper::Over(end) => {
-                        if let Err(why) = verdict("stop command", self.plan().stop.command.as_ref(), end) {
+                match (self.take_helper(), &self.plan().stop.command) {
+                    (Helper::Idle, Some(command)) if aim < Aim::Kill && self.ended().is_none() => {
+                        self.help(command, self.main_pid())
+                    }
+                    (Helper::Running(_), _) if aim < Aim::Kill => None,
+                    (Helper::Over(end), command) => {
+                        if let Err(why) = verdict("stop command", command.as_ref(), end) {
                             self.say(WorkerEvent::Note("hook_failed", why.text));
                         }
                         Some(self.signal())
@@ -163,16 +166,12 @@ impl WorkerState {
     fn stop(self: &Arc<WorkerState>) -> Step {
         self.seek_no_more();
         let aim = self.lock().aim;
-        let plan = self.plan();
-        match &plan.stop.command {
-            Some(command) if aim == Aim::Stop => {
-                self.lock().helper = Helper::Idle;
-                self.context.os.command(&self.child.path, self.generation.0);
-                self.help(command, self.main_pid());
-                Step::Commanding
-            }
-            _ => self.signal(),
+        if aim != Aim::Stop || self.plan().stop.command.is_none() {
+            return self.signal();
         }
+        self.lock().helper = Helper::Idle;
+        self.context.os.command(&self.child.path, self.generation.0);
+        Step::Commanding
     }
 
     pub(super) fn signal(&self) -> Step {
@@ -254,9 +253,15 @@ impl WorkerState {
         let plan = self.plan();
         let hook = plan.after_stop.get(n);
         let (aim, helper) = self.aim_and_helper();
+        let is_late = aim == Aim::Kill || self.lock().overdue;
         match (helper, hook) {
             (_, None) => Some(Step::Sweeping),
-            (Helper::Running(_), Some(command)) if aim == Aim::Kill || self.lock().overdue => {
+            (Helper::Idle, Some(command)) if is_late && self.context.os.room_for_starts() == 0 => {
+                let text = format!("after_stop {}: not run, too many others were being started", command[0]);
+                self.say(WorkerEvent::Note("hook_failed", text));
+                Some(Step::Sweeping)
+            }
+            (Helper::Running(_), Some(command)) if is_late => {
                 self.say(WorkerEvent::Note(
                     "hook_failed",
                     format!("after_stop {}: killed, it took too long", command[0]),
