@@ -46,12 +46,17 @@ fn stand_ins(home: &Path) {
     }
 }
 
+/// Whether services with a /tmp of their own see nothing at this place.
+pub fn is_hidden_by_private_tmp(place: &Path) -> bool {
+    ["/tmp", "/var/tmp"].iter().any(|hidden| place.starts_with(hidden))
+}
+
 /// A directory that services with a /tmp of their own see, too, wherever this repository lies.
 pub fn directory_outside_tmp() -> tempfile::TempDir {
     let home = std::env::var("HOME").unwrap_or_default();
     [env!("CARGO_TARGET_TMPDIR"), "/var/lib", &home]
         .into_iter()
-        .filter(|place| !["/tmp", "/var/tmp"].iter().any(|hidden| Path::new(place).starts_with(hidden)))
+        .filter(|place| !is_hidden_by_private_tmp(Path::new(place)))
         .find_map(|place| tempfile::tempdir_in(place).ok())
         .expect("a directory outside /tmp")
 }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
-use crate::acs_real::directory_outside_tmp;
+use crate::acs_real::{directory_outside_tmp, is_hidden_by_private_tmp};
 use crate::bed::{Bed, free_port, kill, program, repository};
 use crate::random::Random;
 
@@ -251,7 +251,17 @@ impl Array {
         fs::write(home.join("trees/array/acs.env"), profile).expect("a profile");
         let tree = home.join("trees/array/acs.toml");
         let text = fs::read_to_string(&tree).expect("a tree");
-        fs::write(&tree, text.replace("-/etc/acs/acs.env", &at("trees/array/acs.env"))).expect("a tree");
+        let mut text = text.replace("-/etc/acs/acs.env", &at("trees/array/acs.env"));
+        if is_hidden_by_private_tmp(&repository("")) {
+            // Their programs are in this repository.
+            let line = |line: &str| match line.split('=').next().map(str::trim) {
+                Some("private_tmp") => String::new(),
+                Some("harden") => format!("{line}\nprivate_tmp = false\n"),
+                _ => format!("{line}\n"),
+            };
+            text = text.lines().map(line).collect();
+        }
+        fs::write(&tree, text).expect("a tree");
         Array { containers, tree, home: home.to_owned() }
     }
 
