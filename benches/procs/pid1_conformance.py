@@ -195,7 +195,7 @@ def early_term(i):
         while time.monotonic() - t < k * 0.0001:
             pass
         b.kill(signal.SIGTERM)
-        if b.wait(8.0 if i.startswith(TREE) else 1.0) is None:
+        if b.wait(0.6 if i.startswith(TREE) else 0.2) is None:
             lost.append(k / 10)
     return not lost, f"{len(lost)} of 50 lost, latest {max(lost, default=0)} ms after exec"
 
