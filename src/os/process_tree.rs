@@ -7,7 +7,7 @@
 //! lost its parent.
 
 use std::fs;
-use std::io;
+use std::io::{self, Read};
 use std::os::fd::{AsFd, FromRawFd, OwnedFd};
 use std::time::Duration;
 
@@ -230,7 +230,10 @@ fn behind_name(stat: &str) -> &str {
 /// The text of a file of a process; empty: there is no such process. The name of one is any bytes: in Latin-1, or cut in the
 /// middle of a letter.
 pub(super) fn of_process(file: &str) -> io::Result<String> {
-    match fs::read(file) {
+    // Such a file tells no size, and `fs::read` would find it out by six reads: each health check over TCP comes here.
+    let mut bytes = Vec::with_capacity(1024);
+    let read = fs::File::open(file).and_then(|file| file.take(u64::MAX).read_to_end(&mut bytes));
+    match read.map(|_| bytes) {
         Err(e) if matches!(e.raw_os_error(), Some(libc::ENOENT | libc::ESRCH)) => Ok(String::new()),
         text => text.map(|text| String::from_utf8_lossy(&text).into_owned()),
     }
