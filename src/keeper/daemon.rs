@@ -343,6 +343,7 @@ impl Keeper {
         if self.init {
             return;
         }
+        let is_thread = self.signals.is_none();
         match &mut self.cgroup_kill {
             Some(file) if alone => {
                 let _ = file.write_all(b"1");
@@ -350,6 +351,8 @@ impl Keeper {
             }
             Some(file) if self.shutdown.stage == Stop::Killed => emptied(file),
             Some(_) => {}
+            // Orphans do not come to a thread: who is below its process is the program's, or another keeper's.
+            None if self.daemon.code.is_some() && is_thread => {}
             None if self.daemon.code.is_some() => {
                 let trees: HashSet<&[u8]> = self
                     .table

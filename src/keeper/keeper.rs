@@ -139,6 +139,7 @@ pub(crate) struct Keeper {
     pub cgroup_kill: Option<File>,
     /// It is an init: whoever is left at the end is told first, after the loop.
     pub init: bool,
+    /// `None`: it is a thread, and signals are its program's business.
     pub signals: Option<OwnedFd>,
     /// systemd, if that has started this process.
     pub listener: Option<Listener>,

@@ -759,7 +759,9 @@ async fn without_control_groups_a_notice_counts_that_comes_before_the_start_is_k
         launch.output = Some(Arc::new(writer));
     });
     // This thread waits, so that nobody has read what the keeper says of the start when the notice is.
-    nix::unistd::read(&reader, &mut [0; 5]).expect("it has sent it");
+    let mut word = [0; 4];
+    nix::unistd::read(&reader, &mut word).expect("a pipe");
+    assert_eq!(&word, b"sent");
     bed.os.client.hear.get().expect("a server")();
     assert!(notices.try_recv().is_err(), "nobody knows whose it is");
     events.started().await;
@@ -787,4 +789,29 @@ async fn without_control_groups_the_process_group_is_killed() {
     assert!(bed.os.owns("t/a", 2, next) && !bed.os.owns("t/a", 1, next) && !bed.os.owns("t/a", 2, leader));
     bed.os.kill("t/a", 2);
     assert_eq!(events.emptied().await, ExitStatus::Signal(9));
+}
+
+#[tokio::test]
+async fn a_keeper_thread_that_ends_leaves_the_services_of_another_with_a_tree_of_the_same_name() {
+    let (ending, other) = (bed_without_control_groups().await, bed_without_control_groups().await);
+    let mut own = ending.launch(program("t/a", &["sleep", "1000"]), 1);
+    let mut others = other.launch(program("t/a", &["sleep", "1000"]), 1);
+    let keeper = thread_that_started(own.started().await);
+    others.started().await;
+    ending.os.kill("t/a", 1);
+    own.emptied().await;
+    drop(ending);
+    until(|| !keeper.exists()).await;
+    other.os.signal("t/a", 1, Role::Main, libc::SIGTERM, Scope::All);
+    assert_eq!(others.emptied().await, ExitStatus::Signal(libc::SIGTERM));
+}
+
+/// Its place in `/proc`.
+fn thread_that_started(pid: i32) -> std::path::PathBuf {
+    let threads = std::fs::read_dir("/proc/self/task").expect("our own").flatten();
+    let is_parent = |thread: &std::path::PathBuf| {
+        let children = std::fs::read_to_string(thread.join("children")).unwrap_or_default();
+        children.split_ascii_whitespace().any(|child| child.parse() == Ok(pid))
+    };
+    threads.map(|thread| thread.path()).find(is_parent).expect("one of this process")
 }
