@@ -234,8 +234,9 @@ mod tests {
 
     #[test]
     fn a_signal_with_a_handler_is_handled_and_one_that_kills_or_is_ignored_is_not() {
+        // Not SIGHUP: under nohup(1) a shell cannot trap it.
         let mut child = std::process::Command::new("sh")
-            .args(["-c", "trap : HUP; trap '' USR1; echo up; read line"])
+            .args(["-c", "trap : USR2; trap '' USR1; echo up; read line"])
             .stdin(std::process::Stdio::piped())
             .stdout(std::process::Stdio::piped())
             .spawn()
@@ -243,10 +244,10 @@ mod tests {
         let mut line = String::new();
         BufReader::new(child.stdout.take().expect("a pipe")).read_line(&mut line).expect("a line");
         let pid = child.id() as i32;
-        let handled = [libc::SIGHUP, libc::SIGUSR1, libc::SIGQUIT].map(|signal| handles(pid, signal));
+        let handled = [libc::SIGUSR2, libc::SIGUSR1, libc::SIGQUIT].map(|signal| handles(pid, signal));
         drop(child.stdin.take());
         child.wait().expect("reaped");
         assert_eq!(handled, [true, false, false]);
-        assert!(!handles(pid, libc::SIGHUP), "nobody");
+        assert!(!handles(pid, libc::SIGUSR2), "nobody");
     }
 }
