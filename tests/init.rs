@@ -45,11 +45,11 @@ pub struct Init {
     outer: Child,
 }
 
-/// Whoever runs the tests in the background ignores what a terminal sends, and a process inherits that.
+/// Whoever runs the tests in the background or under nohup(1) ignores what a terminal sends, and a process inherits that.
 fn minds_signals(command: &mut Command) -> &mut Command {
     use std::os::unix::process::CommandExt;
     let by_default = || {
-        for signal in [libc::SIGINT, libc::SIGQUIT] {
+        for signal in [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT] {
             // SAFETY: sets no handler.
             unsafe { libc::signal(signal, libc::SIG_DFL) };
         }
