@@ -243,7 +243,7 @@ container = { image = "localhost/nothing", engine = "podman", options = ["--pull
     kill(site.0.daemon(), libc::SIGTERM);
     assert!(site.0.wait_for_the_end().success());
     assert!(site.0.output().contains("asked as its image wants it"), "{}", site.0.output());
-    assert_eq!(site.containers(), [] as [String; 0]);
+    assert_eq!(site.containers(), [] as [String; 0], "{}", site.0.output());
 }
 
 #[test]
@@ -259,6 +259,37 @@ fn a_slow_engine_leaves_no_dead_container_however_short_the_shutdown_is() {
     kill(site.0.daemon(), libc::SIGTERM);
     assert!(site.0.wait_for_the_end().success(), "{}", site.0.output());
     assert_eq!(site.containers(), [] as [String; 0], "{}", site.0.output());
+}
+
+/// What is left, and what woodward has said, when podman fails so often to say whose a container is whose monitor was killed.
+fn ended_while_the_engine_fails(times: usize) -> (Vec<String>, String) {
+    let mut site = Site::new();
+    let failed = at_of(&site.0, "failed");
+    site.engine(&format!(
+        "case $* in *ConmonPid*) echo >> {failed}\n\
+         [ $(wc -l < {failed}) -gt {times} ] || {{ echo 'Error: database is locked' >&2; exit 125; }} ;; esac"
+    ));
+    let tree =
+        site.0.write("tree.toml", &LISTENS.replace("id = \"s\"", "id = \"s\"\nrestart = \"temporary\""));
+    site.run(&[tree.display().to_string()]);
+    site.0.wait_until_up();
+    kill(site.0.pid("t/s"), libc::SIGKILL);
+    kill(site.0.daemon(), libc::SIGTERM);
+    site.0.wait_for_the_end();
+    (site.containers(), site.0.output())
+}
+
+#[test]
+fn an_engine_that_fails_for_a_moment_leaves_no_dead_container() {
+    let (left, said) = ended_while_the_engine_fails(3);
+    assert_eq!(left, [] as [String; 0], "{said}");
+}
+
+#[test]
+fn an_engine_that_cannot_tell_what_is_left_is_quoted() {
+    let (left, said) = ended_while_the_engine_fails(1000);
+    assert_eq!(left, ["t.s"], "nobody knows whose it is");
+    assert!(said.contains("cannot remove the container t.s: podman: Error: database is locked"), "{said}");
 }
 
 #[test]

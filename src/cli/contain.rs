@@ -42,8 +42,8 @@ const LOOK_AGAIN: Duration = Duration::from_millis(100);
 const HANDED_OVER: Duration = Duration::from_millis(1);
 /// For an engine to answer. Who is to stop gets SIGTERM if it has not told another signal by then.
 const ANSWERS: Duration = Duration::from_secs(5);
-/// podman may need to be told more than once to remove a container whose monitor was killed.
-const REMOVALS: u32 = 20;
+/// podman may need to be asked more than once about a container whose monitor was killed.
+const ATTEMPTS: u32 = 20;
 /// What an engine ends with if it could not even begin.
 const NOT_STARTED: u8 = 125;
 /// Says whose a container is.
@@ -209,7 +209,7 @@ impl Container {
                 Started::Failed(code) => {
                     let by_engine = code == NOT_STARTED || self.engine.is_runtime();
                     let found = match by_engine && early.is_empty() && std::mem::take(&mut again) {
-                        true => self.may_go(&[child_of(group.as_deref())]).await,
+                        true => self.may_go(&[child_of(group.as_deref())]).await.unwrap_or(None),
                         false => None,
                     };
                     match found {
@@ -367,24 +367,27 @@ impl Container {
     }
 
     /// Whether what the engine has by this name may be removed: it is of this child, or dead. `None`: there is nothing.
-    async fn may_go(&self, names: &[String]) -> Option<bool> {
+    async fn may_go(&self, names: &[String]) -> Result<Option<bool>, String> {
         let state = match self.engine {
             Engine::Podman => "{{.State.ConmonPid}}",
             Engine::Docker => "{{.State.Running}}",
             Engine::Crun | Engine::Runc => {
-                let state = sidecar::asked(&self.call(&["state"])).await.ok()?;
+                // Each release of them has other words for one that it does not know.
+                let Ok(state) = sidecar::asked(&self.call(&["state"])).await else { return Ok(None) };
                 let is_ours = names.iter().any(|name| state.contains(&format!("\"{name}\"")));
-                return Some(!state.contains("\"running\"") || is_ours);
+                return Ok(Some(!state.contains("\"running\"") || is_ours));
             }
         };
         let format = format!("--format={state} {{{{index .Config.Labels \"{LABEL}\"}}}}");
-        let said = sidecar::asked(&self.call(&["container", "inspect", &format])).await.ok()?;
+        let Some(said) = if_known(&self.call(&["container", "inspect", &format])).await? else {
+            return Ok(None);
+        };
         let (state, label) = said.trim().split_once(' ').unwrap_or((said.trim(), ""));
         let lives = match self.engine {
             Engine::Podman => is_monitor(state),
             _ => state == "true",
         };
-        Some(!lives || names.iter().any(|name| name == label))
+        Ok(Some(!lives || names.iter().any(|name| name == label)))
     }
 
     /// The last thing: nothing is left of it afterwards, in the books of the engine neither.
@@ -393,7 +396,13 @@ impl Container {
         // Where no group could be lent, the container has the name without one.
         let mut names = vec![child_of(group.as_deref()), child_of(None)];
         names.retain(|name| !name.is_empty());
-        if self.may_go(&names).await == Some(true) {
+        let found = match self.may_go(&names).await {
+            // An engine that is not here has started nothing.
+            Err(_) if !self.is_here() => Ok(None),
+            Err(_) => patiently(|| self.may_go(&names)).await,
+            found => found,
+        };
+        if found == Ok(Some(true)) {
             self.remove().await?;
         }
         if self.engine.is_runtime() {
@@ -402,7 +411,7 @@ impl Container {
         if let Some(group) = group {
             sidecar::clear_v1(&group);
         }
-        Ok(())
+        found.map(drop).map_err(|why| self.cannot("remove", &why))
     }
 
     async fn remove(&self) -> Result<(), Failure> {
@@ -420,17 +429,7 @@ impl Container {
             }
             _ => None,
         };
-        let mut left = REMOVALS;
-        while let Err(why) = sidecar::asked(&command).await {
-            if why.to_lowercase().contains("no such container") || why.contains("does not exist") {
-                break;
-            }
-            left -= 1;
-            if left == 0 {
-                return Err(self.cannot("remove", &why));
-            }
-            tokio::time::sleep(LOOK_AGAIN).await;
-        }
+        patiently(|| if_known(&command)).await.map_err(|why| self.cannot("remove", &why))?;
         if let Some(command) = runtimes {
             let command: Vec<String> = command.split_whitespace().map(str::to_owned).collect();
             // It may know of nothing.
@@ -468,6 +467,27 @@ impl Container {
         }
         Ok(self.program().into_iter().chain(["run".to_owned()]).chain(own).chain(words).collect())
     }
+}
+
+/// What an engine answers about a container; `None`: it knows of none.
+async fn if_known(command: &[String]) -> Result<Option<String>, String> {
+    match sidecar::asked(command).await {
+        Err(why) if why.to_lowercase().contains("no such container") || why.contains("does not exist") => {
+            Ok(None)
+        }
+        said => said.map(Some),
+    }
+}
+
+/// The first answer of an engine that is no error, or its last error.
+async fn patiently<T, F: Future<Output = Result<T, String>>>(ask: impl Fn() -> F) -> Result<T, String> {
+    for _ in 1..ATTEMPTS {
+        if let Ok(answer) = ask().await {
+            return Ok(answer);
+        }
+        tokio::time::sleep(LOOK_AGAIN).await;
+    }
+    ask().await
 }
 
 fn is_monitor(pid: &str) -> bool {
