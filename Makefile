@@ -13,14 +13,14 @@ help:
 	@echo "make chaos   the same services, ten minutes of faults (SEED=1 FOR=10m)"
 	@echo "make failover-demo   three machines, etcd, and what happens when one dies, freezes or gives up (root)"
 	@echo "make failover-proof  random faults on three machines, nobody ever twice at work (SEED=1 FOR=1h; root)"
-	@echo "make sites   the sites of docs/sites.md at their own size, with figures (root, half an hour)"
+	@echo "make sites   the sites of docs/reference/example-sites.md at their own size, with figures (root, half an hour)"
 	@echo "make units   units/generated anew, from the trees in supervisors"
 	@echo "make units-proof  random trees under woodward and as units, compared (SEED=1 TREES=1000; root)"
 	@echo "make units-packages  services of fifty packages of Debian, imported and compared (root, network)"
 	@echo "make units-newer  the same units before a newer systemd (root, network)"
 	@echo "make test    everything that must pass"
 	@echo "make lint    the linters of that alone"
-	@echo "make bench   the figures of BENCHMARKS.md in twenty minutes (root, a quiet machine)"
+	@echo "make bench   the figures of docs/reference/benchmarks.md in twenty minutes (root, a quiet machine)"
 	@echo "make bench-parts  those of single parts: decisions, starts, log lines, rendering"
 	@echo "make clean   removes what was built"
 
@@ -108,7 +108,7 @@ failover-proof:
 	FAILOVER_SEED=$(SEED) FAILOVER_FOR=$(FOR) $(if $(ONLY),FAILOVER_ONLY=$(ONLY)) \
 		cargo test --package woodward --test main cluster::proof::random -- --nocapture
 
-# The sites of docs/sites.md at their own size, with the figures of that page.
+# The sites of docs/reference/example-sites.md at their own size, with the figures of that page.
 sites: build
 	examples/integral/install
 	examples/grid/install

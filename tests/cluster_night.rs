@@ -1,4 +1,4 @@
-//! What `woodward cluster status` and `why` say at three in the morning: each line of the table in `docs/failover.md` is made here
+//! What `woodward cluster status` and `why` say at three in the morning: each line of the table in `docs/guides/failover.md` is made here
 //! by the situation it is about, with real nodes and a real etcd on this machine.
 
 use std::cell::RefCell;
@@ -138,7 +138,7 @@ fn sheet(bed: &Bed) -> Value {
 
 #[test]
 fn each_line_of_the_table_is_made_by_a_test() {
-    let page = fs::read_to_string(repository("docs/failover.md")).expect("the page is there");
+    let page = fs::read_to_string(repository("docs/guides/failover.md")).expect("the page is there");
     let table = page.split("## At three in the morning").nth(1).expect("the table").split("\n## ").next();
     let rows = table.unwrap_or_default().lines().filter(|line| line.starts_with("| `"));
     let output: BTreeSet<&str> = rows.filter_map(|row| row.split('`').nth(1)).collect();

@@ -1,7 +1,7 @@
 //! The trees of a monitor of alerts, of a Grid site and of an array of antennas, with their real programs: what dies loses no work.
 //!
 //! Need what `examples/integral/install`, `examples/grid/install` and `examples/mini-acs/install` install; without it these tests
-//! fail, they do not skip. `make sites` tries them at the size that the sites have, and prints the figures of `docs/sites.md`.
+//! fail, they do not skip. `make sites` tries them at the size that the sites have, and prints the figures of `docs/reference/example-sites.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -1,5 +1,5 @@
 //! The walls of the house, checked on its text: what the compiler and clippy cannot see. Each test is named for the
-//! invariant of docs/invariants.md that it guards.
+//! invariant of docs/internals/invariants.md that it guards.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -218,7 +218,8 @@ fn a_panic_is_an_event_and_not_the_end() {
 
 #[test]
 fn invariants_name_tests_that_exist() {
-    let invariants = fs::read_to_string(root().join("docs/invariants.md")).expect("the page is there");
+    let invariants =
+        fs::read_to_string(root().join("docs/internals/invariants.md")).expect("the page is there");
     let mut all: String = sources().iter().map(|s| s.text.as_str()).collect();
     let mut directories = vec![root().join("tests")];
     while let Some(directory) = directories.pop() {

@@ -23,7 +23,7 @@ enum Verb {
 /// Makes resources, addresses and places of tree files
 ///
 /// Each tree becomes one resource of the agent ocf:woodward:tree. Where it runs
-/// comes from its [failover] table; docs/pacemaker.md has the rules. Trees that
+/// comes from its [failover] table; docs/guides/pacemaker.md has the rules. Trees that
 /// name each other in `with` or `apart` belong in one call.
 #[derive(clap::Args)]
 struct Generate {

@@ -56,7 +56,7 @@ pub fn carry_out(verb: &str, get: &dyn Fn(&str) -> Option<String>) -> Result<(),
         "confirm" => tool("stonith_admin", &["--confirm", &text("node")]).map(drop).map_err(plain),
         verb => Err((
             format!("cannot {verb}: Pacemaker has no such thing"),
-            Some("docs/pacemaker.md says what takes its place".to_owned()),
+            Some("docs/guides/pacemaker.md says what takes its place".to_owned()),
         )),
     }
 }

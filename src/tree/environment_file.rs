@@ -1,5 +1,5 @@
 //! Files with variables, as docker, compose and systemd read them. Where they differ, what serves most files holds, and a
-//! doubt says so; the table is in `docs/tree-files.md`. Nothing here ever names a value.
+//! doubt says so; the table is in `docs/reference/tree-files.md`. Nothing here ever names a value.
 
 use std::collections::BTreeMap;
 

@@ -39,7 +39,7 @@ pub(super) fn read(vars: &mut Variables, tree: &Table, settings: &Settings, id: 
     for key in WITHOUT_PACEMAKER.iter().filter(|_| pacemaker) {
         if let Some(span) = failover.span(key) {
             let message = format!("`{key}` means nothing with `engine = \"pacemaker\"`: that is Pacemaker's");
-            vars.report.warning(span, message).hint("docs/pacemaker.md says what takes its place");
+            vars.report.warning(span, message).hint("docs/guides/pacemaker.md says what takes its place");
         }
     }
     if let Some(span) = settings.span("before_move").filter(|_| pacemaker) {

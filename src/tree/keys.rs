@@ -335,7 +335,7 @@ pub const INHERITED: &[Key] = &[
         "harden",
         Kind::Choice(&["strict"]),
         "",
-        "All of that, a read-only system, few devices; docs/tree-files.md says more.",
+        "All of that, a read-only system, few devices; docs/reference/tree-files.md says more.",
     ),
 ];
 

@@ -1,4 +1,4 @@
-//! What `check` says of paths that do not lead where they seem to. One rule holds for all keys (`docs/tree-files.md`):
+//! What `check` says of paths that do not lead where they seem to. One rule holds for all keys (`docs/reference/tree-files.md`):
 //! files that are read with the tree are relative to its file, everything else to the service's `working_directory`; `~` and
 //! `$NAME` are letters like others.
 

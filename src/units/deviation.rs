@@ -1,4 +1,4 @@
-//! What plain units cannot say: the named deviations. Each is listed in `docs/systemd.md` and has a test that shows it.
+//! What plain units cannot say: the named deviations. Each is listed in `docs/guides/systemd.md` and has a test that shows it.
 
 use std::fmt::{self, Display};
 

@@ -4,7 +4,7 @@ use super::Writer;
 use crate::plan::sandbox::CAPABILITIES;
 use crate::units::{Scope, escape};
 
-/// What `harden = "strict"` takes away, beside what has keys of its own. The table in `docs/tree-files.md` is this
+/// What `harden = "strict"` takes away, beside what has keys of its own. The table in `docs/reference/tree-files.md` is this
 /// list.
 const STRICT: &[(&str, &str, &str)] = &[
     ("ProtectSystem", "strict", "Everything is read-only but its own directories."),
