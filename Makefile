@@ -104,7 +104,7 @@ failover-demo: build
 # Everything that may happen to three hosts, by a seed; a witness judges. ONLY names faults of tests/cluster/fault.rs.
 failover-proof: FOR ?= 1h
 failover-proof:
-	tests/cluster-bed/install
+	tests/beds/cluster/install
 	FAILOVER_SEED=$(SEED) FAILOVER_FOR=$(FOR) $(if $(ONLY),FAILOVER_ONLY=$(ONLY)) \
 		cargo test --package woodward --test main cluster::proof::random -- --nocapture
 
@@ -114,7 +114,7 @@ sites: build
 	examples/grid/install
 	examples/mini-acs/install
 	examples/storage/install
-	tests/cluster-bed/install
+	tests/beds/cluster/install
 	SITES=1 PROGRAM_UNDER_TEST=$(CURDIR)/target/release/woodward cargo test --package woodward --test main -- \
 		sites:: brings_it_up_on_another cluster::alerts cluster::array cluster::storage --nocapture --test-threads=1
 
@@ -131,11 +131,11 @@ lint:
 # What tests need of the distribution, one installer after the other: packages have one lock.
 needs:
 	tests/lint/run --install
-	tests/systemd-bed/install
-	tests/vm-bed/install
-	tests/container-bed/install
-	tests/web-bed/install
-	tests/cluster-bed/install pacemaker
+	tests/beds/systemd/install
+	tests/beds/vm/install
+	tests/beds/container/install
+	tests/beds/web/install
+	tests/beds/cluster/install pacemaker
 	examples/mini-acs/install
 	examples/integral/install
 	examples/analysis/install
@@ -146,7 +146,7 @@ needs:
 
 programs: lint
 	cargo test --package woodward-engine --package woodward-keeper --no-run
-	cargo test --package woodward --package woodward-c --lib --bins --test main --test guard --test embed --test capi --test library --no-run
+	cargo test --package woodward --package woodward-c --lib --bins --test main --test lease --test embed --test capi --test library --no-run
 
 # The replay of the recorded Erlang traces and the tests with the real mini-ACS are part of `cargo test`. Builds that end in one
 # long link go side by side; so do tests, most of which wait: more of them than there are processors. The black-box tests try
@@ -161,7 +161,7 @@ test: needs
 	examples/mini-acs/demo
 	cargo test --package woodward-engine --package woodward-keeper
 	cargo test --package woodward --doc
-	cargo test --package woodward --package woodward-c --lib --bins --test guard --test embed --test capi
+	cargo test --package woodward --package woodward-c --lib --bins --test lease --test embed --test capi
 	$(BLACK_BOX) --test-threads=$(TEST_THREADS) $(LATER:%=--skip %)
 	$(BLACK_BOX) --test-threads=2 $(LATER) $(ALONE:%=--skip %)
 	$(BLACK_BOX) $(ALONE)
@@ -185,7 +185,7 @@ units-packages: build
 # Units for 252 and for its own release, before the verifier of a newer systemd.
 units-newer:
 	cargo build
-	tests/systemd-bed/newer target/debug/woodward
+	tests/beds/systemd/newer target/debug/woodward
 	UNITS_ROOT=$(CURDIR)/target/roots/trixie UNITS_RELEASE=257 UNITS_TREES=48 \
 		cargo test --package woodward --test main -- units::random_trees_do units::the_trees
 

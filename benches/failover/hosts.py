@@ -7,8 +7,8 @@ import time
 
 HERE = os.path.dirname(os.path.realpath(__file__))
 ROOT = os.path.dirname(os.path.dirname(HERE))
-BED = os.path.join(ROOT, "tests", "cluster-bed", "bed")
-PROBE = os.path.join(ROOT, "tests", "cluster-bed", "probe")
+BED = os.path.join(ROOT, "tests", "beds", "cluster", "bed")
+PROBE = os.path.join(ROOT, "tests", "beds", "cluster", "probe")
 NAME = os.environ.setdefault("CLUSTER_BED", "bench%d" % os.getpid())
 RUN = "/run/cluster-bed/" + NAME
 MEMBERS = ("h1", "h2", "h3")

@@ -22,7 +22,7 @@ ends = mine + [p for p in peers if p not in mine]
 KEY = ("/groups/" + group).encode()
 b64 = lambda b: base64.b64encode(b if isinstance(b, bytes) else str(b).encode()).decode()
 HERE = os.path.dirname(os.path.realpath(__file__))
-PROBE = os.path.join(HERE, "..", "..", "tests", "cluster-bed", "probe")
+PROBE = os.path.join(HERE, "..", "..", "tests", "beds", "cluster", "probe")
 
 
 def say(*a):

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::{TREE, check};
-use crate::bed::{Bed, kill, lives};
+use crate::support::bed::{Bed, kill, lives};
 
 #[test]
 fn what_is_stopped_stays_down_until_it_is_started() {

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use serde_json::Value;
 
 use super::{TREE, check};
-use crate::bed::{Bed, kill};
+use crate::support::bed::{Bed, kill};
 
 #[test]
 fn status_shows_the_tree() {

@@ -3,7 +3,7 @@
 use std::process::Output;
 
 use super::{TREE, check};
-use crate::bed::{Bed, kill};
+use crate::support::bed::{Bed, kill};
 
 #[test]
 fn several_are_meant_by_a_pattern_and_all_by_a_flag() {
@@ -38,7 +38,7 @@ fn shutdown_ends_everything_and_woodward_itself() {
     let pid = bed.pid("t/web");
     check(&bed, &["shutdown"], 0, &["stopped after", "t: ended, woodward too"]);
     assert_eq!(bed.wait_for_the_end().code(), Some(0));
-    assert!(!crate::bed::lives(pid));
+    assert!(!crate::support::bed::lives(pid));
     check(&bed, &["why", "--state", &state(&bed)], 69, &["not running", "t"]);
 }
 

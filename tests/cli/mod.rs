@@ -7,7 +7,7 @@ mod refusing;
 
 use std::process::Output;
 
-use crate::bed::Bed;
+use crate::support::bed::Bed;
 
 /// A web service that says when it is ready, and a pair of which the second goes with the first.
 const TREE: &str = r#"

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 use super::{TREE, check};
-use crate::bed::{Bed, program};
+use crate::support::bed::{Bed, program};
 
 #[test]
 fn a_path_that_fits_several_is_listed_and_nothing_is_done() {

@@ -5,8 +5,8 @@ use std::fs;
 use std::path::PathBuf;
 
 use super::bed::{Bed, HOSTS, now, timing};
-use crate::bed::repository;
-use crate::sites::whole;
+use crate::sites::examples::whole;
+use crate::support::bed::repository;
 
 /// Sends alerts, one after the other, each until it was taken. The protocol is VOEvent's.
 const SENDER: &str = r##"

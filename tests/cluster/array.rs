@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::Instant;
 
 use super::bed::{Bed, HOSTS, timing};
-use crate::bed::repository;
-use crate::sites::{Array, logged_in};
+use crate::sites::examples::{Array, logged_in};
+use crate::support::bed::repository;
 
 const FAILOVER: &str = "
 [failover]

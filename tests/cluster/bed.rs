@@ -1,22 +1,19 @@
-//! Hosts of `tests/cluster-bed`, under a name of their own; taken down whatever becomes of the test.
+//! Hosts of `tests/beds/cluster`, under a name of their own; taken down whatever becomes of the test.
 
 use std::fs;
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
-use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde::Deserialize;
 
-use crate::bed::{program, repository};
-use crate::sites::whole;
+use crate::sites::examples::whole;
+use crate::support::bed::{program, repository};
+use crate::support::wait;
 
 /// The members; `c1` is a client outside, with the witness's door to the network.
 pub const HOSTS: [&str; 3] = ["h1", "h2", "h3"];
-
-/// Nothing that works takes longer, on a busy machine either.
-const PATIENCE: Duration = Duration::from_secs(150);
 
 /// How soon another host takes over: where that is measured, as soon as can be; else not because this machine is busy.
 pub fn timing() -> &'static str {
@@ -184,13 +181,12 @@ impl Bed {
 
     /// Waits until there is an answer; fails with what it waited for and what all hosts said.
     pub fn wait<A: Answer>(&self, what: &str, ask: impl Fn(&Bed) -> A) -> A::Of {
-        let end = Instant::now() + PATIENCE;
+        let deadline = wait::Deadline::long();
         loop {
             if let Some(answer) = ask(self).answer() {
                 return answer;
             }
-            assert!(Instant::now() < end, "waited in vain for {what}\n{}", self.report());
-            sleep(Duration::from_millis(50));
+            deadline.pause(|| format!("waiting for {what}\n{}", self.report()));
         }
     }
 
@@ -211,7 +207,7 @@ impl Bed {
     }
 
     fn command(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(repository("tests/cluster-bed/bed"));
+        let mut command = Command::new(repository("tests/beds/cluster/bed"));
         command.args(args).env("CLUSTER_BED", &self.name).stdin(Stdio::null());
         command
     }

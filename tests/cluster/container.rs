@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::bed::{Bed, HOSTS, timing};
-use crate::bed::{program, repository};
+use crate::support::bed::{program, repository};
 
 #[test]
 fn a_container_moves_with_its_tree() {

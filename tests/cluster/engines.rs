@@ -5,7 +5,7 @@
 use std::path::Path;
 
 use super::bed::{Bed, HOSTS, now};
-use crate::bed::{program, repository};
+use crate::support::bed::{program, repository};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Engine {
@@ -81,7 +81,7 @@ impl Trial {
         let tree = TREE
             .replace("WOODWARD", &program)
             .replace(&format!("${program}_NODE"), "$WOODWARD_NODE")
-            .replace("BED", &repository("tests/cluster-bed").display().to_string())
+            .replace("BED", &repository("tests/beds/cluster").display().to_string())
             .replace("SHARED", &shared.display().to_string());
         for host in HOSTS {
             bed.write(host, "/etc/woodward/trees/twin.toml", &tree);
@@ -192,7 +192,7 @@ fn live_through_it_all(engine: Engine, shared: &Path) -> Vec<(&'static str, &'st
     trial.suffer("a freeze", true, |trial| drop(trial.bed.run(&["pause", &trial.host])));
     trial.wait_for_all();
     trial.suffer("a stop that fails", true, |trial| {
-        let deaf = repository("tests/cluster-bed/deaf");
+        let deaf = repository("tests/beds/cluster/deaf");
         trial.bed.spawn_once(&trial.host, "deaf", &[deaf.to_str().expect("a path in UTF-8"), "/run/deaf"]);
         let script = "until grep -q ' /run/deaf ' /proc/mounts; do sleep 0.05; done; touch /run/deaf.on; \
                       until grep -q 'State:.D' /proc/$(pgrep -f '^cat /run/deaf/file')/status; do sleep 0.05; done";

@@ -178,7 +178,7 @@ impl Fault {
                 bed.shell(h, &format!("kill -STOP {keeper}; kill -KILL {daemon}"));
             }
             ExecHangs => {
-                let hold = crate::bed::repository("tests/cluster-bed/hold");
+                let hold = crate::support::bed::repository("tests/beds/cluster/hold");
                 let hold = hold.to_str().expect("a path in UTF-8");
                 bed.spawn_once(h, "hold", &[hold, "/usr/local/bin/worker"]);
                 bed.wait("the exec to be held", |bed| {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::bed::{HOSTS, Judged, now};
 use super::fault::{Fault, Outcome};
 use super::site::{Rhythm, Site};
-use crate::random::Random;
+use crate::support::random::Random;
 
 /// What the witness must have seen.
 #[derive(Clone, Copy, PartialEq)]

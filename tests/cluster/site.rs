@@ -3,7 +3,7 @@
 use std::process::Output;
 
 use super::bed::{Bed, HOSTS};
-use crate::bed::{program, repository};
+use crate::support::bed::{program, repository};
 
 /// How soon things happen on a site.
 pub enum Rhythm {
@@ -155,8 +155,8 @@ command = ["sh", "-c", "while [ ! -e /run/mischief/{group}.bomb ]; do sleep 0.2;
         nodes = nodes.join(", "),
         address = 200 + n,
         port = 7800 + n,
-        probe = repository("tests/cluster-bed/probe").display(),
-        bomb = repository("tests/cluster-bed/bomb").display(),
+        probe = repository("tests/beds/cluster/probe").display(),
+        bomb = repository("tests/beds/cluster/bomb").display(),
     )
 }
 

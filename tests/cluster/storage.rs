@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use super::bed::{Bed, now, timing};
-use crate::bed::repository;
+use crate::support::bed::repository;
 
 const ADDRESS: &str = "10.0.0.50";
 

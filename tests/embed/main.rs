@@ -4,17 +4,18 @@
 #![allow(clippy::disallowed_methods, reason = "a test starts programs and waits")]
 #![allow(clippy::expect_used, reason = "a test")]
 
+#[path = "../support/wait.rs"]
+mod wait;
+
 use std::error::Error;
 use std::fs;
 use std::io::{BufRead, BufReader, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use woodward::embed::{Builder, Lost, Service, Supervisor, Task};
-
-const PATIENCE: Duration = Duration::from_secs(60);
 
 type Outcome = Result<(), Box<dyn Error>>;
 
@@ -85,14 +86,6 @@ async fn host(way: &str, dir: &str) -> Outcome {
 
 // ---- the test's side --------------------------------------------------------------------------------------------------
 
-fn until(what: &str, condition: impl Fn() -> bool) {
-    let end = Instant::now() + PATIENCE;
-    while !condition() {
-        assert!(Instant::now() < end, "waited in vain: {what}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
-}
-
 fn lives(pid: i32) -> bool {
     fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| !stat.contains(") Z "))
 }
@@ -152,19 +145,21 @@ fn services_end_with_the_program_whatever_ends_it() {
         let is_signal = way.chars().all(char::is_uppercase);
         if is_signal {
             let what = format!("{way}: the service and what it has put into the background");
-            until(&what, || session(service).len() == 2);
+            wait::until(&what, || session(service).len() == 2);
         }
         let family = session(service);
         if is_signal {
             let sent = Command::new("kill").args([&format!("-{way}"), &host.id().to_string()]).status();
             assert!(sent.is_ok_and(|status| status.success()));
         }
-        until(&format!("{way}: services end"), || !lives(service) && family.iter().all(|pid| !lives(*pid)));
+        wait::until(&format!("{way}: services end"), || {
+            !lives(service) && family.iter().all(|pid| !lives(*pid))
+        });
         if *way == "dropped" {
             host.kill().expect("it lives");
         }
         let _ = host.wait();
-        until(&format!("{way}: no control group is left"), || groups(dir.path()).is_empty());
+        wait::until(&format!("{way}: no control group is left"), || groups(dir.path()).is_empty());
     }
 }
 
@@ -186,7 +181,7 @@ fn services_that_outlive_the_program_are_taken_over() {
     assert!(host.wait().expect("it ends").success());
     assert!(!lives(third), "stopped");
     // The program waits for the end of its keeper, which removes them, but not for ever.
-    until("no control group is left", || groups(dir.path()).is_empty());
+    wait::until("no control group is left", || groups(dir.path()).is_empty());
 }
 
 fn whoever_reads_the_program_need_not_wait_for_its_services() {
@@ -202,7 +197,7 @@ fn whoever_reads_the_program_need_not_wait_for_its_services() {
     host.kill().expect("it lives");
     let _ = host.wait();
     let reader = std::thread::spawn(move || output.read_to_end(&mut Vec::new()));
-    until("the output of the program ends", || reader.is_finished());
+    wait::until("the output of the program ends", || reader.is_finished());
     assert!(lives(service));
     let (mut host, _) = start("stop", dir.path());
     assert!(host.wait().expect("it ends").success());
@@ -225,9 +220,9 @@ fn the_death_of_the_keeper_ends_the_tree() {
             while events.next().await.is_some() {}
             assert!(!running.ready().await);
         };
-        tokio::time::timeout(PATIENCE, told).await.expect("it is noticed");
+        tokio::time::timeout(wait::timeout(), told).await.expect("it is noticed");
         assert_eq!(running.stop().await, Err(Lost));
-        until("its service ends", || !lives(service));
+        wait::until("its service ends", || !lives(service));
     });
 }
 
@@ -245,7 +240,7 @@ fn the_program_keeps_the_ends_of_its_own_children() {
             assert_eq!(status.expect("its end").code(), Some(n));
         }
         let restarts = || running.status().row("t/crashes").map(|row| row.restarts);
-        until("beside a service that crashes", || restarts().is_some_and(|restarts| restarts > 0));
+        wait::until("beside a service that crashes", || restarts().is_some_and(|restarts| restarts > 0));
         running.stop().await.expect("stopped");
     });
 }

@@ -1,5 +1,5 @@
 //! The image of `examples/container` under a real engine: podman with runc, both installed by
-//! `tests/container-bed/install`. Images, containers and mounts are in a directory of the test's own, no registry is
+//! `tests/beds/container/install`. Images, containers and mounts are in a directory of the test's own, no registry is
 //! asked, no network is there.
 
 use super::*;
@@ -51,7 +51,7 @@ impl Engine {
             .arg(at("run"))
             .arg("--tmpdir")
             .arg(at("tmp"));
-        command.args(args).output().expect("podman is there: tests/container-bed/install")
+        command.args(args).output().expect("podman is there: tests/beds/container/install")
     }
 
     /// What it says; it must succeed.

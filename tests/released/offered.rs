@@ -11,7 +11,7 @@ use serde_json::Value;
 use woodward::tree::{self, Options};
 
 use super::{making, name, none_broken, read, releases, write};
-use crate::bed::{Bed, kill, program, repository};
+use crate::support::bed::{Bed, kill, program, repository};
 
 // ---- verbs and flags
 
@@ -205,7 +205,7 @@ fn trees_of_a_release_still_mean_the_same() {
         ..Options::default()
     };
     if let Some(release) = making() {
-        for from in ["supervisors", "tests/valid"] {
+        for from in ["supervisors", "tests/config/valid"] {
             for (name, file) in super::files(&repository(from)) {
                 if name.extension().is_some_and(|end| end != "expected" && end != "md" && end != "json") {
                     write(&release.join("trees").join(name), &read(&file));

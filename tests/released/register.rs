@@ -8,9 +8,9 @@ use woodward_engine::cluster::register::{Avoid, Member, Order, Owner, Phase, Pro
 use woodward_engine::cluster::{Epoch, Key, Term, Timing, Value};
 
 use super::{making, name, none_broken, read, releases, write};
-use crate::bed::{Bed, kill};
-use crate::etcd::Etcd;
-use crate::survival::engine_room;
+use crate::support::bed::{Bed, kill};
+use crate::support::daemon::daemon_pid;
+use crate::support::etcd::Etcd;
 
 /// A value of every kind, with everything it may say.
 fn every_kind() -> Vec<(Key, Value)> {
@@ -142,7 +142,7 @@ fn a_cluster_of_a_release_goes_on_with_its_register() {
         });
         if making().is_some() {
             bed.ask(&["cluster", "drain", "n1", "-m", "memory"]);
-            kill(engine_room(&bed).expect("a daemon runs"), libc::SIGKILL);
+            kill(daemon_pid(&bed).expect("a daemon runs"), libc::SIGKILL);
             bed.kill_keeper();
             let all = etcd.ctl(&["get", "--prefix", "/woodward/"]);
             let lines: Vec<&str> = all.lines().collect();

@@ -13,8 +13,8 @@ use std::process::{Child, Command, Stdio};
 use nix::time::{ClockId, clock_gettime};
 
 use super::{files, making, name, read, releases};
-use crate::bed::{Bed, kill};
-use crate::survival::engine_room;
+use crate::support::bed::{Bed, kill};
+use crate::support::daemon::daemon_pid;
 use crate::systemd::Systemd;
 
 /// One that was restarted, one that somebody stopped, one that is held, one that comes behind them.
@@ -70,7 +70,7 @@ fn keep(release: &Path, left: &str) {
     let state = bed.path().join("state");
     match left {
         "killed" => {
-            kill(engine_room(&bed).expect("a daemon runs"), libc::SIGKILL);
+            kill(daemon_pid(&bed).expect("a daemon runs"), libc::SIGKILL);
             bed.kill_keeper();
         }
         _ => {

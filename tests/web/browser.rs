@@ -1,18 +1,18 @@
-//! The page in headless Chromium: `tests/web-bed/try.js` does what a person does.
+//! The page in headless Chromium: `tests/beds/web/try.js` does what a person does.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::process::{Command, Stdio};
 
 use super::{Console, TREE, accounts};
-use crate::bed::{Bed, repository};
-use crate::etcd::Etcd;
+use crate::support::bed::{Bed, repository};
+use crate::support::etcd::Etcd;
 
 fn browser(what: &str, console: &Console, args: &[&str]) -> Command {
-    let modules = repository("tests/web-bed/node_modules");
-    assert!(modules.is_dir(), "the browser bed is not there: tests/web-bed/install");
+    let modules = repository("tests/beds/web/node_modules");
+    assert!(modules.is_dir(), "the browser bed is not there: tests/beds/web/install");
     let mut command = Command::new("node");
-    command.arg(repository("tests/web-bed/try.js")).arg(what).arg(&console.link).args(args);
+    command.arg(repository("tests/beds/web/try.js")).arg(what).arg(&console.link).args(args);
     command
 }
 

@@ -1,4 +1,4 @@
-//! The lines of supervision, on small trees. What they do is tried on a real systemd: `tests/units`.
+//! The lines of supervision, on small trees. What they do is tried on a real systemd: `tests/systemd/units`.
 
 use std::path::PathBuf;
 

@@ -1,0 +1,386 @@
+//! `woodward cluster` on real nodes: several daemons on this machine, each with its own name, and one real etcd.
+
+use std::fs;
+use std::process::Output;
+
+use serde_json::Value;
+
+use crate::support::bed::{Bed, kill, lives};
+use crate::support::daemon::{daemon_pid, kill_the_daemon};
+use crate::support::etcd::Etcd;
+use crate::support::wait;
+
+/// Two nodes may run it, best first; it gives up after its second crash. The right to run outlives a busy machine's pauses.
+fn tree(id: &str, nodes: &[&str]) -> String {
+    let nodes: Vec<String> = nodes.iter().map(|node| format!("\"{node}\"")).collect();
+    format!(
+        "id = \"{id}\"\nintensity = 1\nperiod = \"10m\"\n\
+         [failover]\nnodes = [{}]\ngate = false\nfailback = \"never\"\n\
+         timing = {{ beat = \"2s\", hold = \"15s\", wait = \"18s\" }}\n\
+         [[child]]\nid = \"web\"\ncommand = [\"sh\", \"-c\", \"echo up; exec sleep 1000\"]\n\
+         ready = {{ log = \"up\" }}\nbackoff = false\n",
+        nodes.join(", ")
+    )
+}
+
+/// Nodes and their register.
+struct Site {
+    nodes: Vec<(&'static str, Bed)>,
+    trees: Vec<(&'static str, String)>,
+    etcd: Etcd,
+}
+
+impl Site {
+    /// These trees on these nodes, all up.
+    fn up(nodes: &[&'static str], trees: &[(&'static str, &[&str])]) -> Site {
+        Site::of(nodes, trees.iter().map(|(id, nodes)| (*id, tree(id, nodes))).collect())
+    }
+
+    /// The same, with these texts of trees.
+    fn of(nodes: &[&'static str], trees: Vec<(&'static str, String)>) -> Site {
+        let etcd = Etcd::of(1);
+        let nodes = nodes.iter().map(|node| (*node, Bed::new())).collect();
+        let mut site = Site { nodes, trees, etcd };
+        let names: Vec<&str> = site.nodes.iter().map(|(name, _)| *name).collect();
+        names.iter().for_each(|name| site.start(name));
+        site.wait("all groups to be up", |sheet| {
+            let groups = sheet["groups"].as_array().expect("an array");
+            let up = groups.iter().filter(|group| group["phase"] == "active").count();
+            up == site.trees.len()
+                && sheet["nodes"]
+                    .as_array()
+                    .is_some_and(|all| all.iter().all(|node| node["state"] == "alive"))
+        });
+        site.nodes.iter().for_each(|(name, _)| site.wait_until_it_hears_all(name));
+        site
+    }
+
+    /// Until a node has seen the beats of all others change: before, it does not rely on them.
+    fn wait_until_it_hears_all(&self, node: &str) {
+        let silent = || -> Vec<(String, Option<u64>)> {
+            let sheet = self.sheet_of(node);
+            let nodes = sheet["nodes"].as_array().cloned().unwrap_or_default();
+            let others = nodes.iter().filter(|other| other["name"] != node);
+            others.map(|other| (other["name"].to_string(), other["silent"].as_u64())).collect()
+        };
+        let deadline = wait::Deadline::normal();
+        let mut before = silent();
+        while before.iter().any(|(_, silent)| *silent != Some(0)) {
+            deadline.pause(|| format!("{node} does not hear {before:?}"));
+            for ((_, before), (_, now)) in before.iter_mut().zip(silent()) {
+                // Less than a moment ago: a beat was seen in between. It is remembered as no silence.
+                let heard = *before == Some(0) || before.zip(now).is_some_and(|(before, now)| now < before);
+                *before = if heard { Some(0) } else { now.map(|now| now.max(1)) };
+            }
+        }
+    }
+
+    fn start(&mut self, node: &str) {
+        let (url, trees) = (self.etcd.url(0), self.trees.clone());
+        let (_, bed) = self.nodes.iter_mut().find(|(name, _)| *name == node).expect("a node");
+        bed.settings(&format!("node = \"{node}\"\netcd = [\"{url}\"]\n"));
+        let files: Vec<_> = trees.iter().map(|(id, text)| bed.write(&format!("{id}.toml"), text)).collect();
+        bed.run(&files);
+    }
+
+    fn bed(&self, node: &str) -> &Bed {
+        &self.nodes.iter().find(|(name, _)| *name == node).expect("a node").1
+    }
+
+    /// `woodward cluster ARGS` on a node.
+    fn cluster(&self, node: &str, args: &[&str]) -> Output {
+        let args: Vec<&str> = ["cluster"].iter().chain(args).copied().collect();
+        self.bed(node).client(&args)
+    }
+
+    /// What it prints, and its exit code.
+    fn output(&self, node: &str, args: &[&str]) -> (String, Option<i32>) {
+        let output = self.cluster(node, args);
+        let text = [output.stdout, output.stderr].concat();
+        (String::from_utf8_lossy(&text).into_owned(), output.status.code())
+    }
+
+    /// The sheet of the last node, which the tests leave alone.
+    fn sheet(&self) -> Value {
+        let (node, _) = self.nodes.last().expect("a node");
+        self.sheet_of(node)
+    }
+
+    fn sheet_of(&self, node: &str) -> Value {
+        let output = self.cluster(node, &["status", "--json"]);
+        serde_json::from_slice(&output.stdout).unwrap_or_default()
+    }
+
+    fn wait(&self, what: &str, good: impl Fn(&Value) -> bool) {
+        let deadline = wait::Deadline::normal();
+        let known = || Some(self.sheet()).filter(Value::is_object);
+        while !known().is_some_and(|sheet| good(&sheet)) {
+            let logs = || self.nodes.iter().map(|(name, bed)| format!("{name}:\n{}", bed.output()));
+            deadline
+                .pause(|| format!("waiting for {what}\n{:#}\n{}", self.sheet(), logs().collect::<String>()));
+        }
+    }
+
+    /// Where a group is up.
+    fn home(&self, group: &str) -> Option<String> {
+        let (node, _) = self.nodes.last().expect("a node");
+        self.home_seen_by(node, group)
+    }
+
+    fn home_seen_by(&self, node: &str, group: &str) -> Option<String> {
+        let sheet = self.sheet_of(node);
+        let part = sheet["groups"].as_array()?.iter().find(|part| part["group"] == group)?;
+        (part["phase"] == "active").then(|| part["node"].as_str().map(str::to_owned))?
+    }
+
+    /// Crashes the service of a group until the tree has given up on its node.
+    fn crash(&self, group: &str, node: &str) {
+        let (bed, path) = (self.bed(node), format!("{group}/web"));
+        for _ in 0..2 {
+            let before = bed.pid(&path);
+            kill(before, libc::SIGKILL);
+            bed.wait("its restart, or the end of its tree", |bed| {
+                let rows = bed.status();
+                let row = rows.iter().find(|row| row["path"] == *path);
+                row.is_none_or(|row| {
+                    row["pid"] != before && (row["state"] == "up" || row["state"] == "stopped")
+                })
+            });
+        }
+    }
+
+    /// The record of a node, in a file.
+    fn record(&self, node: &str) -> String {
+        let text = self.bed(node).ask(&["events", "--since", "1d", "--json"]);
+        self.bed(node).write("record.jsonl", &text).display().to_string()
+    }
+
+    fn stop(self) {
+        for (_, bed) in self.nodes {
+            bed.stop();
+        }
+    }
+}
+
+#[test]
+fn groups_are_moved_and_drained_by_word_and_the_records_prove_it() {
+    let site = Site::up(&["n1", "n2", "n3"], &[("acs", &["n1", "n2"]), ("grid", &["n2", "n1"])]);
+    assert_eq!((site.home("acs").as_deref(), site.home("grid").as_deref()), (Some("n1"), Some("n2")));
+
+    let (text, code) = site.output("n3", &["move", "acs", "-m", "new disk"]);
+    assert_eq!(code, Some(0), "{text}");
+    // How long it was without service is said if it was long enough to be seen.
+    assert!(text.contains("acs is on n2, epoch "), "{text}");
+    assert_eq!(site.home("acs").as_deref(), Some("n2"));
+    // A node on which it is not says where it is.
+    site.wait("the one to hear of it", |_| site.bed("n1").ask(&["status"]).contains("acs: on n2 for "));
+    assert!(site.bed("n1").ask(&["status", "acs/web"]).starts_with("acs: on n2 for "));
+    let (text, code) = site.output("n1", &["move", "acs", "n2"]);
+    assert_eq!((text.contains("acs is on n2 already"), code), (true, Some(1)), "{text}");
+    let (text, code) = site.output("n1", &["move", "asc"]);
+    assert_eq!((text.contains("did you mean acs?"), code), (true, Some(64)), "{text}");
+    let (text, _) = site.output("n2", &["why", "acs"]);
+    assert!(text.starts_with("acs is on n2: moved by ") && text.contains("\"new disk\""), "{text}");
+    assert!(text.contains("not on n1: it could run there"), "{text}");
+
+    let (text, code) = site.output("n1", &["drain", "n2"]);
+    assert_eq!(code, Some(0), "{text}");
+    let homes = ["acs", "grid"].map(|group| site.home_seen_by("n1", group));
+    assert_eq!(homes, [Some("n1".to_owned()), Some("n1".to_owned())]);
+    let (text, code) = site.output("n1", &["move", "acs", "n2"]);
+    assert_eq!((text.contains("n2 cannot run acs: drained by "), code), (true, Some(1)), "{text}");
+    assert_eq!(site.output("n1", &["undrain", "n2"]).1, Some(0));
+    site.wait("the one that was told to hear of it", |_| {
+        let sheet = site.sheet_of("n1");
+        let nodes = sheet["nodes"].as_array().cloned().unwrap_or_default();
+        nodes.iter().any(|node| node["name"] == "n2" && node["drained"].is_null())
+    });
+    assert_eq!(site.output("n1", &["move", "grid", "n2"]).1, Some(0));
+
+    assert_eq!(site.output("n1", &["maintenance", "on", "-m", "kernel"]).1, Some(0));
+    let in_maintenance = || site.output("n2", &["status"]).0.contains("maintenance by ");
+    site.wait("the other node to hear of it", |_| in_maintenance());
+    assert_eq!(site.output("n1", &["maintenance", "off"]).1, Some(0));
+    site.wait("the other node to hear of its end", |_| !in_maintenance());
+
+    // What was done in order is proved by the records alone; a forged end is found.
+    let (one, two) = (site.record("n1"), site.record("n2"));
+    let (text, code) = site.output("n3", &["audit", &one, &two]);
+    assert_eq!(code, Some(0), "{text}");
+    assert!(text.contains("no two overlapped") && text.contains("by cause"), "{text}");
+    let sockets: Vec<String> = site.nodes.iter().map(|(_, bed)| bed.socket().display().to_string()).collect();
+    let (live, code) = site.output("n3", &["audit", "--node", &sockets[0], "--node", &sockets[1]]);
+    assert_eq!((&live, code), (&text, Some(0)));
+    // Nor does it matter that one of them comes in twice, as it was printed before somebody has set the clock.
+    let late = |line: &str| {
+        let mut fact: Value = serde_json::from_str(line).expect("a fact");
+        fact["at"] = (fact["at"].as_u64().expect("a time") - 3_600_000).into();
+        fact.to_string()
+    };
+    let copy: Vec<String> = fs::read_to_string(&one).expect("the record").lines().map(late).collect();
+    let copy = site.bed("n1").write("copy.jsonl", &copy.join("\n")).display().to_string();
+    let (twice, code) = site.output("n3", &["audit", &copy, &two, "--node", &sockets[0]]);
+    assert_eq!((&twice, code), (&text, Some(0)));
+    let history = site.bed("n1").path().join("state/acs/history/history.jsonl").display().to_string();
+    let (kept, code) = site.output("n3", &["audit", &history, &two, &one]);
+    assert_eq!((kept, code), (text, Some(0)));
+    let forged: Vec<String> = fs::read_to_string(&one)
+        .expect("the record")
+        .lines()
+        .filter(|line| !(line.contains("\"group_given\"") && line.contains("\"from\":\"n1\"")))
+        .map(|line| {
+            let mut fact: Value = serde_json::from_str(line).expect("a fact");
+            if fact["kind"] == "group_down" {
+                fact["at"] = (fact["at"].as_u64().expect("a time") + 3_600_000).into();
+            }
+            fact.to_string()
+        })
+        .collect();
+    let forged = site.bed("n1").write("forged.jsonl", &forged.join("\n")).display().to_string();
+    let (text, code) = site.output("n3", &["audit", &forged, &two]);
+    assert_eq!(code, Some(1), "{text}");
+    assert!(text.contains("OVERLAP: epoch "), "{text}");
+    site.stop();
+}
+
+#[test]
+fn jobs_that_a_stop_leaves_alone_stay_as_long_as_their_group_and_no_longer() {
+    let text = tree("acs", &["n1", "n2"]);
+    let text = text.replace("echo up;", "setsid sleep 1000 & echo $! >> jobs; echo up;");
+    let site = &mut Site::of(&["n1", "n2"], vec![("acs", format!("{text}stop.kill = \"process\"\n"))]);
+    let jobs = |site: &Site, node: &str| -> Vec<i32> {
+        site.bed(node).read("jobs").lines().map(|line| line.parse().expect("a process")).collect()
+    };
+    let all_live = |jobs: &[i32]| jobs.iter().copied().all(lives);
+    assert_eq!(site.home("acs").as_deref(), Some("n1"));
+    // Restarted, and stopped by hand: nobody looks after the jobs of those runs but their own daemon.
+    site.bed("n1").ask(&["restart", "acs/web"]);
+    site.wait("the second job", |_| jobs(site, "n1").len() == 2);
+    site.bed("n1").ask(&["stop", "acs/web"]);
+    for upgraded in [false, true] {
+        match upgraded {
+            true => drop(site.bed("n1").ask(&["upgrade"])),
+            false => kill_the_daemon(site.bed("n1")),
+        }
+        assert!(all_live(&jobs(site, "n1")), "after another daemon came, upgraded: {upgraded}");
+    }
+    site.bed("n1").ask(&["start", "acs/web"]);
+    site.wait("the third job", |_| jobs(site, "n1").len() == 3);
+    let of_n1 = jobs(site, "n1");
+    assert!(all_live(&of_n1));
+    assert_eq!(site.output("n2", &["move", "acs", "n2"]).1, Some(0));
+    assert!(!of_n1.into_iter().any(lives), "the group has moved away");
+
+    // Whom no keeper guards any more has no right to run, whoever comes next.
+    site.bed("n2").ask(&["restart", "acs/web"]);
+    site.wait("the second job", |_| jobs(site, "n2").len() == 2);
+    let of_n2 = jobs(site, "n2");
+    let (_, bed) = &mut site.nodes[1];
+    let daemon = daemon_pid(bed).expect("a daemon runs");
+    kill(daemon, libc::SIGSTOP);
+    kill(bed.daemon(), libc::SIGKILL);
+    kill(daemon, libc::SIGKILL);
+    bed.wait_for_the_end();
+    assert!(all_live(&of_n2[..1]), "nobody was there to end it");
+    site.start("n2");
+    site.bed("n2").wait("the next daemon", |bed| bed.client(&["status", "--json"]).status.success());
+    assert!(!of_n2.into_iter().any(lives), "they were left by another keeper");
+    site.nodes.drain(..).for_each(|(_, bed)| bed.stop());
+}
+
+#[test]
+fn what_if_says_what_then_happens() {
+    let mut site = Site::up(
+        &["n1", "n2", "n3"],
+        &[("acs", &["n1", "n2"]), ("grid", &["n1", "n3", "n2"]), ("db", &["n1"])],
+    );
+    let output = site.cluster("n3", &["what-if", "kill", "n1", "--json"]);
+    let foretold: Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
+    let of = |group: &str, key: &str| {
+        let all = foretold.as_array().expect("an array");
+        all.iter().find(|one| one["group"] == group).expect("it is foretold")[key].clone()
+    };
+    assert_eq!((of("acs", "to"), of("grid", "to"), of("db", "to")), ("n2".into(), "n3".into(), Value::Null));
+    assert!(of("acs", "predicted").as_u64().is_some_and(|ms| ms >= 18_000), "{foretold}");
+    let (text, _) = site.output("n3", &["what-if", "kill", "n1"]);
+    assert!(text.contains("db    n1  stays down"), "{text}");
+    assert_eq!(site.output("n3", &["what-if", "kill", "nobody"]).1, Some(64));
+
+    // Nothing was done by asking.
+    assert_eq!(site.home("acs").as_deref(), Some("n1"));
+    let (_, bed) = &mut site.nodes[0];
+    let daemon = daemon_pid(bed).expect("a daemon runs");
+    let keeper = bed.daemon();
+    kill(daemon, libc::SIGSTOP);
+    kill(keeper, libc::SIGKILL);
+    kill(daemon, libc::SIGKILL);
+    bed.wait_for_the_end();
+    site.wait("the others to have what they were foretold", |_| {
+        site.home("acs").as_deref() == Some("n2") && site.home("grid").as_deref() == Some("n3")
+    });
+    let sheet = site.sheet();
+    let db = sheet["groups"].as_array().expect("an array").iter().find(|part| part["group"] == "db");
+    assert_ne!(db.expect("it is known")["phase"], "active");
+    // The dead node has recorded no end: nobody calls that proved.
+    site.start("n1");
+    site.wait("db to be back with its node", |_| site.home("db").is_some());
+    let (one, two) = (site.record("n1"), site.record("n2"));
+    let (text, code) = site.output("n3", &["audit", &one, &two, "--group", "acs"]);
+    assert_eq!((text.contains("not proved: epoch "), code), (true, Some(2)), "{text}");
+    site.stop();
+}
+
+/// etcd takes no more than 128 changes at once.
+#[test]
+fn a_dead_node_is_removed_with_more_trees_than_a_store_forgets_at_once() {
+    let mut site = Site::up(&["n2"], &[("acs", &["n2"])]);
+    let names = (0..130).map(|n| &*format!("old{n}").leak());
+    site.trees = names.map(|name| (name, tree(name, &["n1"]))).collect();
+    site.nodes.insert(0, ("n1", Bed::new()));
+    site.start("n1");
+    let owners = |site: &Site| {
+        let keys = site.etcd.ctl(&["get", "", "--prefix", "--keys-only"]);
+        keys.lines().filter(|key| key.ends_with("/owner")).count()
+    };
+    site.wait("all trees to have a node", |_| owners(&site) == 131);
+    let (_, mut dead) = site.nodes.remove(0);
+    let daemon = daemon_pid(&dead).expect("a daemon runs");
+    kill(daemon, libc::SIGSTOP);
+    kill(dead.daemon(), libc::SIGKILL);
+    kill(daemon, libc::SIGKILL);
+    dead.wait_for_the_end();
+    site.wait("its end to be certain", |sheet| {
+        let nodes = sheet["nodes"].as_array().expect("an array");
+        nodes.iter().any(|node| node["name"] == "n1" && node["state"] == "fenced")
+    });
+    let (text, code) = site.output("n2", &["remove", "n1"]);
+    assert_eq!((code, owners(&site)), (Some(0), 1), "{text}");
+    let keys = site.etcd.ctl(&["get", "", "--prefix", "--keys-only"]);
+    let left: Vec<&str> = keys.lines().filter(|key| key.contains("/old") || key.contains("/n1/")).collect();
+    assert_eq!(left, Vec::<&str>::new(), "of the node, and of trees that nobody else has");
+    site.stop();
+}
+
+#[test]
+fn a_group_that_no_node_can_run_waits_for_a_person() {
+    let site = Site::up(&["n1", "n2"], &[("acs", &["n1", "n2"])]);
+    site.crash("acs", "n1");
+    site.wait("the other node", |_| site.home("acs").as_deref() == Some("n2"));
+    let (text, _) = site.output("n2", &["status"]);
+    assert!(text.contains("avoids n1 for ") && text.contains("it gave up"), "{text}");
+    site.crash("acs", "n2");
+    site.wait("nobody to have it", |sheet| sheet["groups"][0]["node"].is_null());
+    let why = || site.output("n1", &["why", "acs"]).0;
+    site.wait("the reason", |_| why().starts_with("acs is on no node: no node is able: n1: gave up there"));
+    let (text, code) = site.output("n1", &["forgive", "acs", "n1"]);
+    assert_eq!(code, Some(0), "{text}");
+    site.wait("the forgiven node", |_| site.home("acs").as_deref() == Some("n1"));
+
+    // Stopped by a person it stays down, until a person starts it.
+    assert!(site.bed("n1").client(&["stop", "acs"]).status.success());
+    site.wait("nobody to have it", |sheet| sheet["groups"][0]["node"].is_null());
+    let (text, code) = site.output("n2", &["start", "acs"]);
+    assert_eq!(code, Some(0), "{text}");
+    assert!(text.contains("acs is on n1, epoch ") || text.contains("acs is on n2, epoch "), "{text}");
+    site.stop();
+}

@@ -1,0 +1,355 @@
+//! Trees for Pacemaker: what it is told of them, and the resource agent. The cluster itself is in `cluster::engines`.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output, Stdio};
+use std::time::{Duration, Instant};
+
+use crate::support::bed::{program, repository, write_program};
+use crate::support::wait;
+
+/// Nothing of the machine that makes them.
+const INSTALLED: &str = "/usr/share/woodward/supervisors";
+
+fn generate(tree: &str, format: &str) -> Output {
+    let mut command = Command::new(program());
+    command.args(["pacemaker", "generate", "--format", format]).arg(repository(tree));
+    let name = tree.rsplit('/').next().expect("a name");
+    command.args(["--installed", &format!("{INSTALLED}/{name}")]);
+    command.env_clear().env("PATH", "/usr/bin:/bin").output().expect("it starts")
+}
+
+fn text(out: &Output) -> String {
+    format!("{}{}", String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr))
+}
+
+/// As Pacemaker calls the agent for the tree in this directory.
+fn agent(directory: &Path, action: &str) -> Command {
+    let place = |name: &str| directory.join(name);
+    let mut command = Command::new(program());
+    command.args(["ocf", action]).env("OCF_RESKEY_tree", place("t.toml"));
+    command.env("OCF_RESKEY_crm_feature_set", "3.16.1").env("CIB_file", place("cib.xml"));
+    command.env("OCF_RESOURCE_INSTANCE", "t-tree").env("OCF_RESKEY_CRM_meta_on_node", "n0");
+    command.env("PATH", format!("{}:/usr/sbin:/usr/bin:/bin", directory.display()));
+    command.env("WOODWARD_RUNTIME_DIRECTORY", place("run"));
+    command.env("WOODWARD_STATE_DIRECTORY", place("state"));
+    command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+}
+
+#[test]
+fn what_pacemaker_is_told_is_committed_and_passes_its_verifier() {
+    let directory = tempfile::tempdir().expect("a directory can be made");
+    for tree in ["supervisors/acs.toml", "supervisors/minimal.toml", "examples/failover/observatory.toml"] {
+        let name = PathBuf::from(tree);
+        let name = name.file_stem().expect("a name").to_string_lossy().into_owned();
+        let committed = repository("units/generated/pacemaker").join(format!("{name}.crm"));
+        let out = generate(tree, "crm");
+        assert!(out.status.success(), "{}", text(&out));
+        if std::env::var_os("WOODWARD_UPDATE").is_some() {
+            fs::create_dir_all(committed.parent().expect("it is in one")).expect("made");
+            fs::write(&committed, &out.stdout).expect("written");
+        }
+        let wanted = fs::read_to_string(&committed).expect("it is committed: make units");
+        assert_eq!(wanted, String::from_utf8_lossy(&out.stdout), "{tree}: make units");
+        let cib = generate(tree, "cib");
+        let file = directory.path().join(format!("{name}.xml"));
+        fs::write(&file, &cib.stdout).expect("written");
+        let verified = Command::new("crm_verify").args(["--xml-file"]).arg(&file).output();
+        let verified = verified.expect("crm_verify is installed: tests/beds/cluster/install pacemaker");
+        // Without a node to run on, a configuration that fences nobody is refused; that is a site's to add.
+        let fences = !text(&cib).contains("has no [failover]");
+        assert!(verified.status.success() || !fences, "{tree}: {}", text(&verified));
+    }
+}
+
+/// A configuration with nothing in it.
+const EMPTY: &str = r#"<cib crm_feature_set="3.0.0" validate-with="pacemaker-3.0" epoch="1" num_updates="0" admin_epoch="0">
+<configuration><crm_config/><nodes/><resources/><constraints/></configuration><status/></cib>"#;
+
+/// Has the configuration in a file, and notes what it is told.
+const PCS: &str = r#"#!/bin/sh
+[ "$1 $2" != "cluster cib" ] || exec cat "$CIB"
+echo "$@" | sed 's/^-f [^ ]* //' >>"$CIB.told"
+"#;
+
+#[test]
+fn the_script_for_pcs_makes_what_there_is_not_and_changes_what_there_is() {
+    let directory = tempfile::tempdir().expect("a directory can be made");
+    let place = |name: &str| directory.path().join(name);
+    write_program(&place("pcs"), PCS);
+    let tree = "id = \"t\"\n[vars]\na = \"\"\n[failover]\nengine = \"pacemaker\"\nnodes = [\"n0\"]\n\
+                [[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n";
+    fs::write(place("t.toml"), tree).expect("written");
+    let generated = |words: &[&str]| {
+        let mut generate = Command::new(program());
+        let out = generate.args(["pacemaker", "generate"]).args(words).arg(place("t.toml")).output();
+        let out = out.expect("it starts");
+        assert!(out.status.success(), "{}", text(&out));
+        String::from_utf8_lossy(&out.stdout).into_owned()
+    };
+    let told = |cib: &str| {
+        fs::write(place("cib"), cib).expect("written");
+        let path = format!("{}:/usr/bin:/bin", directory.path().display());
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &generated(&["--format", "pcs"])]).env("CIB", place("cib")).env("PATH", path);
+        let out = shell.output().expect("it starts");
+        assert!(out.status.success(), "{}", text(&out));
+        let told = fs::read_to_string(place("cib.told")).expect("something was told");
+        fs::remove_file(place("cib.told")).expect("it is there");
+        told
+    };
+    let says = |told: &str, lines: &[&str]| {
+        assert!(lines.iter().all(|line| told.contains(line)), "{lines:?}\n{told}");
+    };
+    let new = told(EMPTY);
+    says(
+        &new,
+        &["\nstonith create fence-n0 ", "\nresource create t-tree ocf:woodward:tree ", " --group t\n"],
+    );
+    assert!(!new.contains("delete") && !new.contains("update"), "{new}");
+    let again = told(&generated(&["--format", "cib", "--var", "a=b"]));
+    says(
+        &again,
+        &["\nstonith update fence-n0 ", "\nresource update t-tree vars=\n", "\nresource update t-tree tree="],
+    );
+    says(&again, &["\nconstraint delete t-only\n", "rule constraint-id=t-only", "\ncluster cib-push "]);
+    assert!(!again.contains("create"), "{again}");
+}
+
+#[test]
+fn the_fencing_token_rises_in_pacemakers_register_and_without_that_nothing_starts() {
+    let directory = tempfile::tempdir().expect("a directory can be made");
+    let place = |name: &str| directory.path().join(name);
+    let tree = "id = \"t\"\n[[child]]\nid = \"a\"\nready = { file = \"OUT\" }\n\
+                command = [\"sh\", \"-c\", \"echo $FENCING_TOKEN >> OUT; exec sleep 1000\"]\n"
+        .replace("OUT", &place("out").display().to_string());
+    fs::write(place("t.toml"), tree).expect("written");
+    let act = |action: &str, node: &str| {
+        let mut command = Command::new(program());
+        command.args(["ocf", action]).env("OCF_RESKEY_tree", place("t.toml"));
+        command.env("OCF_RESKEY_crm_feature_set", "3.16.1").env("CIB_file", place("cib.xml"));
+        command
+            .env("WOODWARD_RUNTIME_DIRECTORY", place(node).join("run"))
+            .env("WOODWARD_STATE_DIRECTORY", place(node).join("state"));
+        let out = command.output().expect("it starts");
+        (out.status.code(), text(&out))
+    };
+    let (code, said) = act("start", "n0");
+    assert!(code == Some(1) && said.contains("cannot start t: no fencing token: crm_attribute: "), "{said}");
+    assert!(!place("out").exists());
+    // It is there already: else a service would be ready with the file alone, before it has written anything.
+    fs::write(place("out"), "").expect("written");
+    fs::write(place("cib.xml"), EMPTY).expect("written");
+    for node in ["n0", "n1"] {
+        assert_eq!(act("start", node), (Some(0), String::new()));
+        assert_eq!(act("stop", node).0, Some(0));
+    }
+    assert_eq!(fs::read_to_string(place("out")).expect("it ran"), "1\n2\n");
+}
+
+#[test]
+fn a_start_that_fails_says_why_itself() {
+    let directory = tempfile::tempdir().expect("a directory can be made");
+    let place = |name: &str| directory.path().join(name);
+    let tree = "id = \"t\"\nintensity = 0\n[[child]]\nid = \"a\"\ncommand = \"sh -c 'exit 3'\"\nready = { notify = true }\n";
+    fs::write(place("t.toml"), tree).expect("written");
+    fs::write(place("cib.xml"), EMPTY).expect("written");
+    // What is told from outside takes the place of the start's own reason in `crm_mon`.
+    write_program(&place("crm_resource"), &format!("#!/bin/sh\necho $* >>{}\n", place("told").display()));
+    let mut command = Command::new(program());
+    command.args(["ocf", "start"]).env("OCF_RESKEY_tree", place("t.toml"));
+    command.env("OCF_RESKEY_crm_feature_set", "3.16.1").env("CIB_file", place("cib.xml"));
+    command.env("OCF_RESOURCE_INSTANCE", "t-tree").env("OCF_RESKEY_CRM_meta_on_node", "n0");
+    command.env("PATH", format!("{}:/usr/sbin:/usr/bin:/bin", directory.path().display()));
+    command.env("WOODWARD_RUNTIME_DIRECTORY", place("run")).env("WOODWARD_STATE_DIRECTORY", place("state"));
+    let out = command.output().expect("it starts");
+    assert!(out.status.code() == Some(1), "{}", text(&out));
+    assert!(text(&out).contains("ocf-exit-reason:t gave up: t/a start failed: exit 3"), "{}", text(&out));
+    assert!(!place("told").exists());
+}
+
+#[test]
+fn a_tree_that_gives_up_is_told_by_the_monitor_that_watches_it_or_else_from_outside() {
+    let directory = tempfile::tempdir().expect("a directory can be made");
+    let place = |name: &str| directory.path().join(name);
+    let (up, bad) = (place("up").display().to_string(), place("bad").display().to_string());
+    let tree = format!(
+        "id = \"t\"\nintensity = 0\n[[child]]\nid = \"a\"\nready = {{ file = \"{up}\" }}\n\
+         command = [\"sh\", \"-c\", \"touch {up}; while [ ! -e {bad} ]; do sleep 0.05; done; exit 3\"]\n"
+    );
+    fs::write(place("t.toml"), tree).expect("written");
+    fs::write(place("cib.xml"), EMPTY).expect("written");
+    write_program(&place("crm_resource"), &format!("#!/bin/sh\necho $* >>{}\n", place("told").display()));
+    let act = |action: &str| {
+        let mut command = agent(directory.path(), action);
+        command.env("OCF_RESKEY_CRM_meta_interval", if action == "monitor" { "1000" } else { "0" });
+        command
+    };
+    let does = |action: &str| {
+        let out = act(action).output().expect("it starts");
+        assert!(out.status.success(), "{action}: {}", text(&out));
+    };
+    does("start");
+    let begun = Instant::now();
+    let mut watching = act("monitor").spawn().expect("it starts");
+    fs::write(&bad, "").expect("written");
+    // It recurs until something is wrong.
+    let out = loop {
+        let out = watching.wait_with_output().expect("it ends");
+        if !out.status.success() {
+            break out;
+        }
+        assert!(begun.elapsed() < Duration::from_secs(60), "it does not give up");
+        watching = act("monitor").spawn().expect("it starts");
+    };
+    // Where no monitor comes for three seconds it is told from outside, too.
+    let late = usize::from(begun.elapsed() >= Duration::from_secs(3));
+    assert!(out.status.code() == Some(1), "{}", text(&out));
+    assert!(text(&out).contains("ocf-exit-reason:t gave up: t/a ended: exit 3"), "{}", text(&out));
+    does("stop");
+    fs::remove_file(&bad).expect("it is there");
+    does("start");
+    let told = || fs::read_to_string(place("told")).unwrap_or_default().matches('\n').count();
+    let before = told();
+    fs::write(&bad, "").expect("written");
+    let deadline = wait::Deadline::normal();
+    while told() == before {
+        deadline.pause(|| "it is not told from outside".into());
+    }
+    does("stop");
+    let all = fs::read_to_string(place("told")).expect("it was told");
+    assert!(all.lines().all(|line| line == "--fail --resource t-tree --node n0"), "{all}");
+    assert!((1..=1 + late).contains(&told()), "once: {all}");
+}
+
+#[test]
+fn what_has_ended_is_told_with_its_reason_however_long_its_host_takes_to_say_it() {
+    let directory = tempfile::tempdir().expect("a directory can be made");
+    let place = |name: &str| directory.path().join(name);
+    let tree = "id = \"t\"\nintensity = 0\n[[child]]\nid = \"a\"\nready = { file = \"DIR/up\" }\n\
+                command = [\"sh\", \"-c\", \"echo $PPID >DIR/keeper; [ ! -e DIR/quick ] || touch DIR/up; \
+                while [ ! -e DIR/bad ]; do sleep 0.05; done; exit 3\"]\n";
+    fs::write(place("t.toml"), tree.replace("DIR", &directory.path().display().to_string()))
+        .expect("written");
+    fs::write(place("cib.xml"), EMPTY).expect("written");
+    write_program(&place("crm_resource"), &format!("#!/bin/sh\necho $* >>{}\n", place("told").display()));
+    let act = |action: &str| agent(directory.path(), action);
+    let wait = |what: &str, is: &dyn Fn() -> bool| {
+        let deadline = wait::Deadline::normal();
+        while !is() {
+            deadline.pause(|| format!("{what}"));
+        }
+    };
+    let signal = |signal: &str, pid: &str| {
+        assert!(Command::new("kill").args([signal, pid]).status().expect("it starts").success());
+    };
+    // State and parent of a process.
+    let of = |pid: &str| {
+        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).expect("its parent has not asked for it");
+        let mut fields = stat.rsplit_once(") ").expect("its name").1.split(' ').map(str::to_owned);
+        (fields.next().expect("a state"), fields.next().expect("a parent"))
+    };
+    // Ends the tree while its host stands still; that goes on when `asked` has had time to answer without it.
+    let end = |asked: &dyn Fn()| {
+        let keeper = || fs::read_to_string(place("keeper")).unwrap_or_default().trim().to_owned();
+        wait("the service does not run", &|| !keeper().is_empty());
+        let (keeper, host) = (keeper(), of(&keeper()).1);
+        signal("-STOP", &host);
+        fs::write(place("bad"), "").expect("written");
+        wait("woodward does not end", &|| of(&keeper).0 == "Z");
+        asked();
+        signal("-CONT", &host);
+        fs::remove_file(place("bad"))
+            .and_then(|()| fs::remove_file(place("keeper")))
+            .expect("they are there");
+    };
+    let starting = act("start").spawn().expect("it starts");
+    // Without its host it would give up after five seconds.
+    end(&|| std::thread::sleep(Duration::from_secs(7)));
+    let out = starting.wait_with_output().expect("it ends");
+    assert!(out.status.code() == Some(1), "{}", text(&out));
+    assert!(text(&out).contains("ocf-exit-reason:t gave up: t/a start failed: exit 3"), "{}", text(&out));
+    assert!(act("stop").output().expect("it starts").status.success());
+
+    fs::write(place("quick"), "").expect("written");
+    let out = act("start").output().expect("it starts");
+    assert!(out.status.success(), "{}", text(&out));
+    let watching = std::cell::Cell::new(None);
+    end(&|| {
+        watching.set(Some(act("monitor").spawn().expect("it starts")));
+        std::thread::sleep(Duration::from_secs(1));
+    });
+    let out = watching.take().expect("it was asked").wait_with_output().expect("it ends");
+    assert!(out.status.code() == Some(1), "{}", text(&out));
+    assert!(text(&out).contains("ocf-exit-reason:t gave up: t/a ended: exit 3"), "{}", text(&out));
+    assert!(act("stop").output().expect("it starts").status.success());
+    assert!(!place("told").exists(), "it was told a second time, from outside");
+}
+
+#[test]
+fn the_resource_agent_passes_the_tester_of_agents() {
+    let directory = tempfile::tempdir().expect("a directory can be made");
+    let place = |name: &str| directory.path().join(name);
+    let program = program().canonicalize().expect("the program is built");
+    let agent = fs::read_to_string(repository("units/ocf/tree")).expect("it is there");
+    let agent = agent.replace("/usr/bin/woodward", program.to_str().expect("a path in UTF-8"));
+    write_program(&place("tree"), &agent);
+    let tree = "id = \"ocf-tested\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n";
+    fs::write(place("t.toml"), tree).expect("written");
+    let out = Command::new("ocf-tester")
+        .args(["-n", "tested", "-o"])
+        .arg(format!("tree={}", place("t.toml").display()))
+        .arg(place("tree"))
+        .env("WOODWARD_RUNTIME_DIRECTORY", place("run"))
+        .env("WOODWARD_STATE_DIRECTORY", place("state"))
+        .output()
+        .expect("ocf-tester is installed: tests/beds/cluster/install pacemaker");
+    assert!(out.status.success() && text(&out).contains("passed all tests"), "{}", text(&out));
+}
+
+#[test]
+fn the_agent_tells_what_gave_up_from_what_does_not_run() {
+    let directory = tempfile::tempdir().expect("a directory can be made");
+    let place = |name: &str| directory.path().join(name);
+    let tree = "id = \"t\"\nintensity = 0\n[[child]]\nid = \"a\"\nready = { file = \"up\" }\n\
+                command = [\"sh\", \"-c\", \"touch up; while [ ! -e bad ]; do sleep 0.05; done; exit 3\"]\n"
+        .replace("\"up\"", &format!("{:?}", place("up")))
+        .replace("touch up", &format!("touch {}", place("up").display()))
+        .replace("-e bad", &format!("-e {}", place("bad").display()));
+    fs::write(place("t.toml"), tree).expect("written");
+    let act = |action: &str| {
+        let mut command = Command::new(program());
+        command.args(["ocf", action]).env("OCF_RESKEY_tree", place("t.toml"));
+        command
+            .env("WOODWARD_RUNTIME_DIRECTORY", place("run"))
+            .env("WOODWARD_STATE_DIRECTORY", place("state"));
+        let out = command.output().expect("it starts");
+        (out.status.code(), text(&out))
+    };
+    let is = |action: &str, code: i32, output: &str| {
+        let (found, text) = act(action);
+        assert!(found == Some(code) && text.contains(output), "{action}: {found:?} {text}");
+    };
+    is("monitor", 7, "ocf-exit-reason:t does not run");
+    is("start", 0, "");
+    is("monitor", 0, "");
+    fs::write(place("bad"), "").expect("written");
+    let deadline = wait::Deadline::normal();
+    while !act("monitor").1.contains(" gave up: ") {
+        deadline.pause(|| format!("{:?}", act("monitor")));
+    }
+    is("monitor", 1, "ocf-exit-reason:t gave up: t/a ended: exit 3");
+    is("stop", 0, "");
+    is("monitor", 7, "");
+    fs::remove_file(place("bad")).expect("it was there");
+    is("start", 0, "");
+    fs::rename(place("t.toml"), place("away")).expect("it is there");
+    is("monitor", 0, "");
+    is("stop", 0, "");
+    is("monitor", 7, "");
+    fs::rename(place("away"), place("t.toml")).expect("it is there");
+    is("validate-all", 0, "");
+    fs::write(place("t.toml"), "id = 7\n").expect("written");
+    is("validate-all", 2, "t.toml:1:");
+}

@@ -1,0 +1,769 @@
+//! The register in real etcd: transactions, watches, and everything that may be wrong with a store.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::time::{sleep, timeout};
+use woodward::store::etcd::{Settings, User};
+use woodward::store::{Memory, Snapshot, Store, StoreError, Watched, tls};
+use woodward_engine::cluster::{Answer, Condition, Key, Timing, Transaction, Value, Write};
+
+use crate::support::bed::repository;
+use crate::support::etcd::Etcd;
+use crate::support::random::Random;
+use crate::support::wait;
+
+type Client = woodward::store::etcd::Etcd;
+
+fn runtime() -> Runtime {
+    Builder::new_current_thread().enable_all().build().expect("a runtime can be made")
+}
+
+fn settings(members: Vec<String>) -> Settings {
+    Settings { members, cluster: "test".into(), beat: Timing::FAST.beat, user: None, tls: None }
+}
+
+/// Nothing is given up because the machine is busy.
+fn patient(members: Vec<String>) -> Settings {
+    Settings { beat: Duration::from_secs(10), ..settings(members) }
+}
+
+fn open(settings: Settings) -> Client {
+    Client::open(settings).expect("the settings are in order")
+}
+
+fn beat_of(node: &str) -> Key {
+    Key::Beat(node.into())
+}
+
+fn put(conditions: &[(&Key, u64)], key: &Key, n: u64) -> Transaction {
+    let conditions =
+        conditions.iter().map(|(key, revision)| Condition::At((*key).clone(), *revision)).collect();
+    Transaction { conditions, writes: vec![Write::Put(key.clone(), Value::Beat(n))] }
+}
+
+/// Commits until it is known to be done; for what may be done twice.
+async fn surely(store: &dyn Store, key: &Key, n: u64, beat: bool) -> u64 {
+    let tried = async {
+        loop {
+            match store.commit(put(&[], key, n), beat).await {
+                Answer::Done(revision) => return revision,
+                Answer::Refused => panic!("nothing was asked for"),
+                Answer::Unknown => sleep(Duration::from_millis(20)).await,
+            }
+        }
+    };
+    timeout(wait::timeout(), tried).await.unwrap_or_else(|_| panic!("never done: {:?}", store.members()))
+}
+
+/// Reads until it succeeds.
+async fn read(store: &dyn Store) -> Snapshot {
+    let tried = async {
+        loop {
+            match store.read().await {
+                Ok(snapshot) => return snapshot,
+                Err(_) => sleep(Duration::from_millis(50)).await,
+            }
+        }
+    };
+    timeout(wait::timeout(), tried).await.unwrap_or_else(|_| panic!("never read: {:?}", store.members()))
+}
+
+async fn next(watch: &mut UnboundedReceiver<Watched>) -> Watched {
+    let news = timeout(wait::timeout(), watch.recv()).await.expect("the watch says nothing");
+    news.expect("the watch goes on")
+}
+
+/// Everything up to a revision.
+async fn until(watch: &mut UnboundedReceiver<Watched>, revision: u64) -> Vec<Watched> {
+    let mut all = Vec::new();
+    loop {
+        let news = next(watch).await;
+        let last = matches!(news, Watched::Changed { revision: at, .. } if at >= revision);
+        all.push(news);
+        if last {
+            return all;
+        }
+    }
+}
+
+fn message(error: StoreError) -> String {
+    error.to_string()
+}
+
+/// What is wrong with the first member that has something wrong.
+fn fault(store: &Client) -> String {
+    store.members().into_iter().find_map(|seat| seat.fault).unwrap_or_default()
+}
+
+/// Why it cannot be read. That it has not answered in time is no reason: a login alone keeps a busy machine for seconds.
+async fn refusal(store: &dyn Store) -> String {
+    let tried = async {
+        loop {
+            let error = message(store.read().await.expect_err("it is refused"));
+            if !error.contains("in time") {
+                return error;
+            }
+        }
+    };
+    timeout(wait::timeout(), tried).await.expect("a reason")
+}
+
+#[test]
+fn memory_and_etcd_answer_and_tell_the_same() {
+    let etcd = Etcd::of(1);
+    runtime().block_on(async {
+        let (real, memory) = (open(patient(etcd.urls())), Memory::new());
+        // Both begin empty, at revision 1.
+        assert_eq!(read(&real).await, memory.read().await.expect("memory answers"));
+        let (mut real_news, mut memory_news) = (real.watch(1), memory.watch(1));
+        let nodes = ["h1", "h2", "h3"];
+        let keys: Vec<Key> = nodes
+            .iter()
+            .flat_map(|node| [beat_of(node), Key::Avoid("db".into(), (*node).into())])
+            .chain([Key::Maintenance])
+            .collect();
+        let mut random = Random::new(4);
+        let mut last = 1;
+        for round in 0..400 {
+            let snapshot = memory.read().await.expect("memory answers");
+            let mut transaction = Transaction::default();
+            for _ in 0..random.below(3) {
+                let key = random.pick(&keys);
+                let stands =
+                    snapshot.entries.iter().find(|(k, ..)| *k == key).map_or(0, |(_, revision, _)| *revision);
+                let revision = if random.chance(25) { random.next() % (round + 2) } else { stands };
+                transaction.conditions.push(Condition::At(key, revision));
+            }
+            let mut left = keys.clone();
+            for _ in 0..random.below(4) {
+                let key = left.remove(random.below(left.len()));
+                let value = match &key {
+                    Key::Beat(_) => Value::Beat(random.next() % 9),
+                    Key::Avoid(..) => continue,
+                    _ => Value::Order(Default::default()),
+                };
+                transaction.writes.push(match random.below(3) {
+                    0 => Write::Delete(key),
+                    _ => Write::Put(key, value),
+                });
+            }
+            let beat = random.chance(50);
+            let (expected, got) = (
+                memory.commit(transaction.clone(), beat).await,
+                real.commit(transaction.clone(), beat).await,
+            );
+            assert_eq!(got, expected, "round {round}: {transaction:?}");
+            if let Answer::Done(revision) = got {
+                last = revision;
+            }
+            if round % 50 == 0 {
+                assert_eq!(read(&real).await, memory.read().await.expect("memory answers"), "round {round}");
+            }
+        }
+        assert!(last > 100, "{last} revisions are too few to say anything");
+        let sorted = |mut all: Vec<Watched>| {
+            for news in &mut all {
+                if let Watched::Changed { changes, .. } = news {
+                    changes.sort_by(|a, b| a.0.cmp(&b.0));
+                }
+            }
+            all
+        };
+        let (real_told, memory_told) =
+            (until(&mut real_news, last).await, until(&mut memory_news, last).await);
+        assert_eq!(sorted(real_told), sorted(memory_told));
+    });
+}
+
+/// Kills or freezes each member in turn, the leader too, while beats and watches go on.
+#[test]
+fn beats_and_watches_go_on_whichever_member_dies_or_freezes() {
+    let mut etcd = Etcd::of(3);
+    let runtime = runtime();
+    let store = open(settings(etcd.urls()));
+    let key = beat_of("h1");
+    let mut n = 0;
+    let mut seen = 0;
+    let first = runtime.block_on(read(&store)).revision;
+    let mut watch = store_watch(&runtime, &store, first);
+    for (harm, leader) in [("kill", false), ("freeze", false), ("kill", true), ("freeze", true)] {
+        let leads = etcd.leader();
+        let victim = if leader { leads } else { (leads + 1) % 3 };
+        match harm {
+            "kill" => etcd.kill(victim),
+            _ => etcd.freeze(victim),
+        }
+        runtime.block_on(async {
+            // Beats and ordinary transactions, and the watch tells each of them.
+            for beat in [true, true, false, true] {
+                n += 1;
+                let done = surely(&store, &key, n, beat).await;
+                for news in until(&mut watch, done).await {
+                    let Watched::Changed { revision, changes } = news else { panic!("a gap: {news:?}") };
+                    assert!(revision > seen, "{revision} after {seen}");
+                    seen = revision;
+                    assert_eq!(changes[0].0, key);
+                }
+            }
+            let (stands, revision, value) = read(&store).await.entries.remove(0);
+            assert_eq!(stands, key, "{harm} leader: {leader}");
+            // One of those before may have been done late, and again: by a member that was slow.
+            let late = revision > seen && matches!(value, Value::Beat(before) if before < n);
+            assert!(value == Value::Beat(n) || late, "{value:?} is not {n}: {harm} leader: {leader}");
+            assert!(revision >= seen, "{revision} before {seen}");
+        });
+        match harm {
+            "kill" => etcd.start(victim),
+            _ => etcd.thaw(victim),
+        }
+        etcd.wait_for(victim);
+        // It is good again, and takes its turn.
+        runtime.block_on(async {
+            let tried = async {
+                while store.members().iter().any(|seat| seat.fault.is_some()) {
+                    n += 1;
+                    seen = surely(&store, &key, n, true).await;
+                    until(&mut watch, seen).await;
+                }
+            };
+            timeout(wait::timeout(), tried)
+                .await
+                .unwrap_or_else(|_| panic!("not good again: {:?}", store.members()));
+        });
+    }
+}
+
+fn store_watch(runtime: &Runtime, store: &Client, after: u64) -> UnboundedReceiver<Watched> {
+    runtime.block_on(async { store.watch(after) })
+}
+
+/// The watch's member goes on listening, and hears nothing: it is cut off from the others.
+#[test]
+fn without_a_quorum_nothing_is_known_and_with_one_all_goes_on() {
+    let etcd = Etcd::of(3);
+    runtime().block_on(async {
+        let store = open(settings(etcd.urls()));
+        let key = beat_of("h1");
+        let first = surely_first(&store, &key).await;
+        let mut watch = store.watch(first);
+        etcd.freeze(0);
+        etcd.freeze(1);
+        assert_eq!(store.commit(put(&[], &key, 2), true).await, Answer::Unknown);
+        assert_eq!(store.commit(put(&[], &key, 2), false).await, Answer::Unknown);
+        let error = message(store.read().await.expect_err("nobody can know"));
+        assert!(error.starts_with("cannot reach the store at http://127.0.0.1:"), "{error}");
+        etcd.thaw(0);
+        etcd.thaw(1);
+        let done = surely(&store, &key, 3, true).await;
+        let told = until(&mut watch, done).await;
+        assert!(!told.contains(&Watched::Lost), "{told:?}");
+    });
+}
+
+async fn surely_first(store: &Client, key: &Key) -> u64 {
+    read(store).await;
+    surely(store, key, 1, false).await
+}
+
+#[test]
+fn what_was_compacted_is_a_gap() {
+    let etcd = Etcd::of(1);
+    runtime().block_on(async {
+        let store = open(settings(etcd.urls()));
+        let first = surely_first(&store, &beat_of("h1")).await;
+        for n in 0..5 {
+            surely(&store, &beat_of("h1"), n, false).await;
+        }
+        let now = read(&store).await.revision;
+        etcd.ctl(&["compact", &now.to_string()]);
+        assert_eq!(next(&mut store.watch(first)).await, Watched::Lost);
+        let mut later = store.watch(now - 1);
+        assert!(matches!(next(&mut later).await, Watched::Changed { revision, .. } if revision == now));
+    });
+}
+
+#[test]
+fn a_store_with_logins_wants_the_right_one_and_one_that_it_has_forgotten_is_renewed() {
+    let mut etcd = Etcd::of(1);
+    for args in [
+        &["user", "add", "root:secret"][..],
+        &["user", "grant-role", "root", "root"],
+        &["user", "add", "woodward:pass word"],
+        &["role", "add", "register"],
+        &["role", "grant-permission", "register", "readwrite", "--prefix=true", "/woodward/test/"],
+        &["user", "grant-role", "woodward", "register"],
+        &["user", "add", "stranger:x"],
+        &["auth", "enable"],
+    ] {
+        etcd.ctl(args);
+    }
+    let with = |name: &str, password: &str, urls: Vec<String>| {
+        let user = Some(User { name: name.to_owned(), password: password.to_owned() });
+        Settings { user, ..patient(urls) }
+    };
+    let runtime = runtime();
+    let key = beat_of("h1");
+    let store = runtime.block_on(async {
+        for (name, password, why) in [
+            ("woodward", "wrong", "cannot log in as woodward: etcd says: "),
+            ("stranger", "x", "permission denied"),
+        ] {
+            let store = open(with(name, password, etcd.urls()));
+            let error = refusal(&store).await;
+            assert!(error.contains(why) && error.starts_with("cannot use the store at "), "{error}");
+            assert!(!error.contains("wrong"), "{error}");
+            assert_eq!(store.commit(put(&[], &key, 1), false).await, Answer::Unknown);
+        }
+        let error = refusal(&open(patient(etcd.urls()))).await;
+        assert!(error.starts_with("cannot use the store at "), "{error}");
+        let store = open(with("woodward", "pass word", etcd.urls()));
+        surely_first(&store, &key).await;
+        store
+    });
+    let now = runtime.block_on(read(&store)).revision;
+    let mut watch = store_watch(&runtime, &store, now);
+    // Tokens are kept in its memory.
+    etcd.kill(0);
+    etcd.start(0);
+    runtime.block_on(async {
+        let done = surely(&store, &key, 7, true).await;
+        assert!(!until(&mut watch, done).await.contains(&Watched::Lost));
+        read(&store).await;
+    });
+}
+
+/// The user that `examples/failover/etcd-access` makes, who may use the register and nothing else, and logins switched on.
+fn logins(etcd: &Etcd) {
+    etcd.ctl(&["user", "add", "root:secret"]);
+    etcd.ctl(&["user", "grant-role", "root", "root"]);
+    let password = etcd.file("password");
+    std::fs::write(&password, "pass-word\n").expect("a file can be written");
+    let mut access = Command::new(repository("examples/failover/etcd-access"));
+    access.args(["role", "test"]).arg(password).env("ETCDCTL_ENDPOINTS", etcd.url(0));
+    access.env("ETCDCTL_DIAL_TIMEOUT", "60s");
+    for (name, file) in [("CACERT", "ca.pem"), ("CERT", "client.pem"), ("KEY", "client.key")] {
+        if etcd.file(file).exists() {
+            access.env(format!("ETCDCTL_{name}"), etcd.file(file));
+        }
+    }
+    let output = access.output().expect("it can be started");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    etcd.ctl(&["auth", "enable"]);
+}
+
+fn with_login(urls: Vec<String>) -> Settings {
+    let user = Some(User { name: "woodward".to_owned(), password: "pass-word".to_owned() });
+    Settings { user, ..patient(urls) }
+}
+
+/// etcd refuses every login from before, with words of its own in each release.
+#[test]
+fn somebody_elses_new_role_in_etcd_ends_no_login() {
+    let tokens = "--auth-token=jwt,pub-key={dir}/jwt.pub,priv-key={dir}/jwt.key,sign-method=RS256,ttl=10m";
+    let keys = |dir: &Path| {
+        openssl(dir, &["genrsa", "-out", "jwt.key", "2048"]);
+        openssl(dir, &["rsa", "-in", "jwt.key", "-pubout", "-out", "jwt.pub"]);
+    };
+    for etcd in [Etcd::prepared(1, "http", &[tokens], keys), Etcd::of(1)] {
+        let runtime = runtime();
+        let store = runtime.block_on(async {
+            let store = open(with_login(etcd.urls()));
+            // Logins are switched on while it is at work.
+            surely_first(&store, &beat_of("h1")).await;
+            store
+        });
+        logins(&etcd);
+        let mut last = runtime.block_on(surely(&store, &beat_of("h1"), 2, true));
+        let mut watch = store_watch(&runtime, &store, last);
+        for n in 3..6 {
+            etcd.ctl(&["--user", "root:secret", "role", "add", &format!("backup{n}")]);
+            last = runtime.block_on(surely(&store, &beat_of("h1"), n, true));
+        }
+        assert!(!runtime.block_on(until(&mut watch, last)).contains(&Watched::Lost));
+        assert_eq!(fault(&store), "");
+    }
+}
+
+#[test]
+fn a_restored_store_counts_on_by_one_word_whichever_cluster_it_is() {
+    for token in [None, Some("moved")] {
+        let mut etcd = Etcd::of(1);
+        let runtime = runtime();
+        let key = beat_of("h1");
+        let (one, other) = (open(patient(etcd.urls())), open(patient(etcd.urls())));
+        let before = runtime.block_on(async {
+            surely_first(&other, &key).await;
+            surely_first(&one, &key).await
+        });
+        let backup = etcd.file("backup");
+        etcd.ctl(&["snapshot", "save", &backup.display().to_string()]);
+        let seen = runtime.block_on(async {
+            for n in 2..20 {
+                surely(&one, &key, n, false).await;
+            }
+            read(&other).await.revision
+        });
+        etcd.restore(0, &backup, token);
+        runtime.block_on(async {
+            let old = read(&one).await.revision;
+            assert!(old < seen && (old == 0) == token.is_some(), "{old} after {seen}");
+            let raised = other.raise(seen).await;
+            assert!(matches!(raised, Answer::Done(revision) if revision > seen), "{raised:?}");
+            // Whoever has not read it since is refused, and reads it.
+            assert!(!matches!(one.commit(put(&[(&key, before)], &key, 1), true).await, Answer::Done(_)));
+            let now = read(&one).await;
+            assert!(now.revision > seen, "{now:?} after {seen}");
+            let (_, at, value) = now.entries[0].clone();
+            assert_eq!(value, Value::Beat(1), "as it was when it was saved");
+            let mut watch = one.watch(now.revision);
+            let done = one.commit(put(&[(&key, at)], &key, 7), false).await;
+            let Answer::Done(done) = done else { panic!("{done:?}") };
+            assert_eq!(until(&mut watch, done).await.len(), 1);
+            // One that begins now counts alike.
+            assert_eq!(read(&open(settings(etcd.urls()))).await.revision, done);
+        });
+    }
+}
+
+fn openssl(dir: &Path, args: &[&str]) {
+    let made = Command::new("openssl").current_dir(dir).args(args).output().expect("openssl is installed");
+    assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+}
+
+/// An authority, a server for 127.0.0.1 and clients, made by openssl: one as every tool makes it, with a common name, one without,
+/// and one of version 1; and a server that is its own authority.
+fn certificates(dir: &Path) {
+    let openssl = |args: &[&str]| openssl(dir, args);
+    let key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-days", "30"];
+    for authority in ["ca", "other"] {
+        let (out, secret) = (format!("{authority}.pem"), format!("{authority}.key"));
+        let subject = format!("/CN={authority}");
+        openssl(
+            &[&["req", "-x509"], &key[..], &["-subj", &subject, "-out", &out, "-keyout", &secret]].concat(),
+        );
+    }
+    for (name, extension) in [
+        ("server", "subjectAltName=IP:127.0.0.1\nextendedKeyUsage=serverAuth,clientAuth"),
+        ("client", "extendedKeyUsage=clientAuth"),
+        ("nameless", "extendedKeyUsage=clientAuth"),
+    ] {
+        let extensions = format!("{name}.ext");
+        std::fs::write(dir.join(&extensions), format!("basicConstraints=CA:FALSE\n{extension}\n"))
+            .expect("a file can be written");
+        let (asked, secret, out) = (format!("{name}.csr"), format!("{name}.key"), format!("{name}.pem"));
+        let subject = if name == "nameless" { "/O=woodward".to_owned() } else { format!("/CN={name}") };
+        openssl(&[&["req"], &key[..5], &["-subj", &subject, "-out", &asked, "-keyout", &secret]].concat());
+        openssl(&[
+            "x509",
+            "-req",
+            "-in",
+            &asked,
+            "-CA",
+            "ca.pem",
+            "-CAkey",
+            "ca.key",
+            "-CAcreateserial",
+            "-days",
+            "30",
+            "-extfile",
+            &extensions,
+            "-out",
+            &out,
+        ]);
+    }
+    openssl(&[
+        "x509",
+        "-req",
+        "-in",
+        "client.csr",
+        "-CA",
+        "ca.pem",
+        "-CAkey",
+        "ca.key",
+        "-days",
+        "30",
+        "-out",
+        "old.pem",
+    ]);
+    let alone = [
+        "-subj",
+        "/CN=etcd",
+        "-addext",
+        "subjectAltName=IP:127.0.0.1",
+        "-out",
+        "self.pem",
+        "-keyout",
+        "self.key",
+    ];
+    openssl(&[&["req", "-x509"], &key[..], &alone].concat());
+}
+
+/// A store that is asked with these certificates.
+fn by_tls(etcd: &Etcd, [ca, certificate, key]: [&str; 3], settings: Settings) -> Client {
+    let [ca, certificate, key] = [ca, certificate, key].map(|name| Some(etcd.file(name)));
+    open(Settings { tls: Some(tls::Files { ca, certificate, key }), ..settings })
+}
+
+#[test]
+fn a_certificate_beside_a_login_has_no_common_name_or_it_is_said() {
+    let flags = [
+        "--cert-file={dir}/server.pem",
+        "--key-file={dir}/server.key",
+        "--trusted-ca-file={dir}/ca.pem",
+        "--client-cert-auth",
+    ];
+    let etcd = Etcd::prepared(1, "https", &flags, certificates);
+    logins(&etcd);
+    runtime().block_on(async {
+        let named = by_tls(&etcd, ["ca.pem", "client.pem", "client.key"], with_login(etcd.urls()));
+        let error = refusal(&named).await;
+        assert!(error.contains("CommonName") && error.contains("must have no common name"), "{error}");
+        let nameless = by_tls(&etcd, ["ca.pem", "nameless.pem", "nameless.key"], with_login(etcd.urls()));
+        surely_first(&nameless, &beat_of("h1")).await;
+        surely(&nameless, &beat_of("h1"), 2, true).await;
+    });
+}
+
+#[test]
+fn certificates_and_passwords_are_renewed_while_the_store_is_at_work() {
+    let flags = [
+        "--cert-file={dir}/server.pem",
+        "--key-file={dir}/server.key",
+        "--trusted-ca-file={dir}/clients.pem",
+        "--client-cert-auth",
+    ];
+    let sign = ["-CAcreateserial", "-days", "30", "-extfile"];
+    let mut etcd = Etcd::prepared(1, "https", &flags, |dir| {
+        certificates(dir);
+        std::fs::copy(dir.join("ca.pem"), dir.join("clients.pem")).expect("a file can be copied");
+        for name in ["client", "nameless"] {
+            let [asked, extensions, out] = [".csr", ".ext", ".moved"].map(|end| format!("{name}{end}"));
+            let by = ["x509", "-req", "-in", &asked, "-CA", "other.pem", "-CAkey", "other.key"];
+            openssl(dir, &[&by[..], &sign, &[&extensions, "-out", &out]].concat());
+        }
+    });
+    logins(&etcd);
+    let copy = |etcd: &Etcd, from: &str, to: &str| {
+        std::fs::copy(etcd.file(from), etcd.file(to)).expect("a file can be copied");
+    };
+    let renew = |etcd: &Etcd, certificate: &str, key: &str| {
+        copy(etcd, certificate, "shown.pem");
+        copy(etcd, key, "shown.key");
+    };
+    renew(&etcd, "nameless.pem", "nameless.key");
+    let files = ["ca.pem", "shown.pem", "shown.key"].map(|name| Some(etcd.file(name)));
+    let [ca, certificate, key] = files;
+    let settings = Settings { tls: Some(tls::Files { ca, certificate, key }), ..with_login(etcd.urls()) };
+    let store = Client::open_with_password_file(settings, Some(etcd.file("password")));
+    let (store, runtime) = (store.expect("the settings are in order"), runtime());
+    let node = beat_of("h1");
+    runtime.block_on(surely_first(&store, &node));
+
+    // etcd takes nobody with a common name beside a login.
+    renew(&etcd, "client.pem", "client.key");
+    etcd.kill(0);
+    runtime.block_on(async { while store.read().await.is_ok() {} });
+    etcd.start(0);
+    runtime.block_on(surely(&store, &node, 2, true));
+
+    // Another authority, which etcd begins to trust with its next start. It is a client of its own, too.
+    renew(&etcd, "nameless.moved", "nameless.key");
+    let trusted =
+        ["other.pem", "server.pem"].map(|name| std::fs::read(etcd.file(name)).expect("a certificate"));
+    std::fs::write(etcd.file("clients.pem"), trusted.concat()).expect("a file can be written");
+    copy(&etcd, "client.moved", "client.pem");
+    etcd.kill(0);
+    etcd.start(0);
+    runtime.block_on(surely(&store, &node, 3, true));
+
+    std::fs::write(etcd.file("password"), "next-word\n").expect("a file can be written");
+    for args in [
+        &["user", "delete", "woodward"][..],
+        &["user", "add", "woodward:next-word"],
+        &["user", "grant-role", "woodward", "woodward-test"],
+    ] {
+        etcd.ctl(&[&["--user", "root:secret"], args].concat());
+    }
+    runtime.block_on(surely(&store, &node, 4, true));
+    assert_eq!(fault(&store), "");
+}
+
+#[test]
+fn certificates_are_taken_as_sites_make_them() {
+    let flags = [
+        "--cert-file={dir}/self.pem",
+        "--key-file={dir}/self.key",
+        "--trusted-ca-file={dir}/ca.pem",
+        "--client-cert-auth",
+    ];
+    let etcd = Etcd::prepared(1, "https", &flags, |dir| {
+        certificates(dir);
+        // What etcdctl is to trust.
+        std::fs::rename(dir.join("ca.pem"), dir.join("authority.pem")).expect("a file can be renamed");
+        let both = ["self.pem", "authority.pem"].map(|name| std::fs::read_to_string(dir.join(name)));
+        let both: String = both.into_iter().map(|text| text.expect("a certificate")).collect();
+        std::fs::write(dir.join("ca.pem"), both).expect("a file can be written");
+    });
+    runtime().block_on(async {
+        // A server that is its own authority, and a client's certificate without any extension.
+        let store = by_tls(&etcd, ["self.pem", "old.pem", "client.key"], patient(etcd.urls()));
+        surely_first(&store, &beat_of("h1")).await;
+        let other = by_tls(&etcd, ["other.pem", "old.pem", "client.key"], patient(etcd.urls()));
+        assert!(refusal(&other).await.contains("certificate"));
+    });
+    let files = tls::Files {
+        ca: None,
+        certificate: Some(etcd.file("client.pem")),
+        key: Some(etcd.file("server.key")),
+    };
+    let error = tls::Tls::open(&files).expect_err("another's key").to_string();
+    assert!(error.contains("it is not the key of "), "{error}");
+}
+
+#[test]
+fn by_tls_both_sides_show_who_they_are() {
+    let flags = [
+        "--cert-file={dir}/server.pem",
+        "--key-file={dir}/server.key",
+        "--trusted-ca-file={dir}/ca.pem",
+        "--client-cert-auth",
+    ];
+    let etcd = Etcd::prepared(1, "https", &flags, certificates);
+    let files = |ca: &str, client: bool| tls::Files {
+        ca: Some(etcd.file(ca)),
+        certificate: client.then(|| etcd.file("client.pem")),
+        key: client.then(|| etcd.file("client.key")),
+    };
+    runtime().block_on(async {
+        let with = |files| open(Settings { tls: Some(files), ..patient(etcd.urls()) });
+        let store = with(files("ca.pem", true));
+        let first = surely_first(&store, &beat_of("h1")).await;
+        let mut watch = store.watch(first);
+        let done = surely(&store, &beat_of("h1"), 2, true).await;
+        until(&mut watch, done).await;
+        for (wrong, why) in [(files("other.pem", true), "certificate"), (files("ca.pem", false), "")] {
+            let error = refusal(&with(wrong)).await;
+            assert!(
+                error.starts_with("cannot reach the store at https://") && error.contains(why),
+                "{error}"
+            );
+        }
+    });
+}
+
+#[test]
+fn a_full_store_is_away_and_says_what_helps() {
+    let etcd = Etcd::with(1, "http", &["--quota-backend-bytes=1000000"]);
+    runtime().block_on(async {
+        let store = open(patient(etcd.urls()));
+        surely_first(&store, &beat_of("h1")).await;
+        etcd.fill();
+        for beat in [true, false] {
+            assert_eq!(store.commit(put(&[], &beat_of("h1"), 2), beat).await, Answer::Unknown);
+            assert!(fault(&store).contains("etcdctl alarm disarm"), "{}", fault(&store));
+        }
+        // It can still be read.
+        let now = read(&store).await.revision;
+        etcd.ctl(&["compact", &now.to_string()]);
+        etcd.ctl(&["defrag"]);
+        etcd.ctl(&["alarm", "disarm"]);
+        surely(&store, &beat_of("h1"), 3, true).await;
+        assert_eq!(fault(&store), "");
+    });
+}
+
+#[test]
+fn a_member_of_another_cluster_is_not_believed() {
+    let (etcd, other) = (Etcd::of(1), Etcd::of(1));
+    runtime().block_on(async {
+        // No more than half of them say the same.
+        let error = refusal(&open(patient(vec![etcd.url(0), other.url(0)]))).await;
+        assert!(error.contains("of different etcd clusters"), "{error}");
+        // The same member by two names, and a stranger.
+        let twice = etcd.url(0).replace("127.0.0.1", "localhost");
+        let store = open(patient(vec![other.url(0), etcd.url(0), twice]));
+        surely_first(&store, &beat_of("h1")).await;
+        for n in 2..20 {
+            surely(&store, &beat_of("h1"), n, true).await;
+        }
+        // The stranger may take its time to say who it is.
+        let known = async {
+            while !fault(&store).contains("of another etcd cluster") {
+                surely(&store, &beat_of("h1"), 20, true).await;
+            }
+        };
+        timeout(wait::timeout(), known).await.unwrap_or_else(|_| panic!("{:?}", store.members()));
+        assert_eq!(read(&open(patient(other.urls()))).await.entries.len(), 0);
+    });
+}
+
+#[test]
+fn leadership_is_known_and_moved() {
+    // Nobody else is elected meanwhile because the machine is busy.
+    let etcd = Etcd::with(3, "http", &["--heartbeat-interval=500", "--election-timeout=5000"]);
+    runtime().block_on(async {
+        let store = open(patient(etcd.urls()));
+        surely_first(&store, &beat_of("h1")).await;
+        let to = etcd.url((etcd.leader() + 1) % 3);
+        store.lead(&to).await.expect("it is moved");
+        assert_eq!(etcd.url(etcd.leader()), to);
+        let leads = |store: &Client| -> Vec<String> {
+            store.members().into_iter().filter(|seat| seat.leads).map(|seat| seat.member).collect()
+        };
+        // What was asked before may be answered later; the next answers tell of another term.
+        let becomes_known = async |leader: &str| {
+            let tried = async {
+                while leads(&store) != [leader] {
+                    surely(&store, &beat_of("h1"), 3, true).await;
+                    sleep(Duration::from_millis(20)).await;
+                }
+            };
+            timeout(wait::timeout(), tried).await.expect("the new leader becomes known");
+        };
+        becomes_known(&to).await;
+        // Moved behind its back.
+        let behind = etcd.url((etcd.leader() + 1) % 3);
+        open(patient(etcd.urls())).lead(&behind).await.expect("it is moved");
+        becomes_known(&behind).await;
+        assert!(store.lead("http://nowhere").await.is_err());
+    });
+}
+
+/// Three nodes: each beat is one small write as long as it is answered within a quarter of the time between two.
+#[test]
+fn in_calm_a_beat_is_one_small_write() {
+    let etcd = Etcd::of(3);
+    runtime().block_on(async {
+        let stores: Vec<Client> = (0..3).map(|_| open(patient(etcd.urls()))).collect();
+        for (node, store) in stores.iter().enumerate() {
+            surely_first(store, &beat_of(&format!("h{node}"))).await;
+        }
+        // All members get to be known as good.
+        for n in 0..9 {
+            for (node, store) in stores.iter().enumerate() {
+                surely(store, &beat_of(&format!("h{node}")), n, true).await;
+            }
+        }
+        let asked = || stores.iter().map(|store| store.asked().beats).sum::<u64>();
+        const BEATS: u64 = 25;
+        let one_each = async {
+            loop {
+                let before = asked();
+                for n in 0..BEATS {
+                    for (node, store) in stores.iter().enumerate() {
+                        surely(store, &beat_of(&format!("h{node}")), n, true).await;
+                    }
+                }
+                // A busy machine makes one or another late; three times as many, always, would be blind hedging.
+                if asked() - before < BEATS * 3 * 2 {
+                    return;
+                }
+            }
+        };
+        timeout(wait::timeout(), one_each).await.expect("a calm time in which a beat is one request");
+    });
+}

@@ -1,0 +1,8 @@
+//! Tree files, settings and importers. These tests need only sh and Python.
+
+mod hints;
+mod import;
+mod moving_in;
+mod settings;
+mod simulate;
+mod trees;

@@ -1,0 +1,287 @@
+//! Files of other supervisors become trees that run: `woodward import supervisord`, `procfile`, `compose`.
+
+use std::fs;
+
+use crate::support::bed::{Bed, write_program};
+
+/// What `woodward import ARGS` printed, its notes behind the tree, and how it ended.
+fn import(bed: &Bed, args: &[&str]) -> (i32, String) {
+    said(bed, &[&["import"], args].concat())
+}
+
+/// The same of any verb.
+fn said(bed: &Bed, args: &[&str]) -> (i32, String) {
+    let output = bed.command().args(args).output().expect("the program can be started");
+    let text =
+        String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
+    (output.status.code().expect("it exits"), text)
+}
+
+fn has(text: &str, parts: &[&str]) {
+    parts.iter().for_each(|part| assert!(text.contains(part), "no {part:?} in\n{text}"));
+}
+
+#[test]
+fn a_supervisord_conf_becomes_a_tree_that_runs() {
+    let mut bed = Bed::new();
+    bed.write(
+        "site.conf",
+        "\u{feff}[unix_http_server]\r\nfile=/run/s.sock ; its own\r\n\
+         [supervisord]\r\nenvironment=SITE=\"north, 1\"\r\n\
+         [include]\r\nfiles = more/*.conf\r\n\
+         [program:web]\r\ncommand=sh -c \"echo $SITE $PORT %(ENV_HOME)s 100%% > %(here)s/web; exec sleep 1000\"\r\n\
+         environment=PORT=80\r\nautorestart=true\r\npriority=20\r\nstartretries=5\r\nstopsignal=INT\r\nstopwaitsecs=3\r\n\
+         stopasgroup=true\r\nstdout_logfile=%(here)s/web.log\r\nstdout_logfile_maxbytes=1MB\r\nstdout_logfile_backups=2\r\n\
+         redirect_stderr=true\r\n\
+         [eventlistener:mail]\r\ncommand=crashmail\r\nevents=PROCESS_STATE\r\n",
+    );
+    fs::create_dir(bed.path().join("more")).expect("a folder can be made");
+    bed.write(
+        "more/jobs.conf",
+        "[program:job]\ncommand=sleep 10%(process_num)02d\nprocess_name=%(program_name)s_%(process_num)02d\nnumprocs=2\n\
+         exitcodes=0,3\n[program:db]\ncommand=sleep 1000\npriority=1\n[group:back]\nprograms=db\npriority=5\n\
+         [program:later]\ncommand=sleep 1000\nautostart=false\n",
+    );
+    let (code, output) = import(&bed, &["supervisord", "site.conf", "-o", "site.toml"]);
+    has(&output, &["[eventlistener:mail]", "1 thing was not taken over", "woodward has a socket of its own"]);
+    assert_eq!(code, 1, "{output}");
+    let tree = bed.read("site.toml");
+    has(
+        &tree,
+        &[
+            "environment = { SITE = \"north, 1\" }",
+            "stop = { signal = \"SIGINT\", kill = \"group\" }",
+            "shutdown = \"3s\"",
+            "output = { file = \"${dir}/web.log\", max_size = \"1M\", keep = 2 }",
+            "success_exit_status = [3]",
+            "left: [eventlistener:mail] (site.conf:",
+        ],
+    );
+    bed.run(&["site.toml"]);
+    bed.wait_until_up();
+    let rows = bed.status();
+    let paths: Vec<&str> =
+        rows.iter().filter_map(|row| row["path"].as_str()).filter(|path| !path.ends_with("later")).collect();
+    let expected =
+        ["site", "site/back", "site/back/db", "site/web", "site/job", "site/job/job_00", "site/job/job_01"];
+    assert_eq!(paths, expected, "by priority");
+    let home = std::env::var("HOME").unwrap_or_default();
+    bed.wait("the words of web", |bed| bed.read("web") == format!("north, 1 80 {home} 100%\n"));
+    bed.stop();
+}
+
+#[test]
+fn a_procfile_becomes_a_tree_that_runs() {
+    let mut bed = Bed::new();
+    bed.write(
+        "Procfile",
+        "# all of it\nweb: echo \"$PORT $MODE\" > web.$PS; exec sleep 1000\njob: sleep 1001\nno such line\n",
+    );
+    bed.write(".env", "MODE=te$t # it\nPORT=7000\n");
+    let (code, output) =
+        import(&bed, &["procfile", "Procfile", "-m", "all=1,web=2", "--id", "app", "-o", "app.toml"]);
+    assert_eq!(code, 1, "{output}");
+    has(&output, &["Procfile:4: no such line: "]);
+    bed.run(&["app.toml"]);
+    bed.wait_until_up();
+    bed.wait("the ports", |bed| {
+        bed.read("web.web.1") == "7000 te$t # it\n" && bed.read("web.web.2") == "7001 te$t # it\n"
+    });
+    assert!(bed.read("app.toml").contains("PORT = \"7100\", PS = \"job.1\""), "{}", bed.read("app.toml"));
+    bed.stop();
+}
+
+/// Says what it was asked for; a container of it is a `sleep`.
+const DOCKER: &str = r#"#!/bin/sh
+cd "$(dirname "$0")" || exit 1
+echo "$*" | sed 's/ --\(ulimit\|label\)=[^ ]*//g' >> asked
+case $1 in
+    run) exec sleep 1000 ;;
+    container) echo true ;;
+    network) [ "$2" = create ] ;;
+esac
+"#;
+
+const COMPOSE: &str = r#"
+name: shop
+x-common: &common
+  restart: unless-stopped
+  environment: { MODE: "${MODE:-live}" }
+services:
+  web:
+    <<: *common
+    image: "nginx:${TAG:-1}"
+    ports: ["8080:80"]
+    volumes: ["./www:/www:ro", "data:/data"]
+    depends_on:
+      db: { condition: service_healthy }
+      migrate: { condition: service_completed_successfully }
+  db:
+    image: postgres
+    healthcheck: { test: ["CMD", "pg_isready"], interval: 1m30s, retries: 2 }
+    stop_grace_period: 1m
+  migrate:
+    command: sh -c 'echo $$PWD > migrated'
+  tool:
+    image: tool
+    network_mode: host
+    ports: ["9000:9000"]
+    volumes: ["/app/modules"]
+  old:
+    build: { context: ., dockerfile: Old }
+    profiles: [debug]
+volumes: { data: }
+"#;
+
+#[test]
+fn a_compose_file_becomes_a_tree_that_runs() {
+    let mut bed = Bed::new();
+    fs::create_dir(bed.path().join("bin")).expect("a folder can be made");
+    write_program(&bed.path().join("bin/docker"), DOCKER);
+    bed.write("compose.yaml", COMPOSE);
+    let (code, output) = import(&bed, &["compose", "compose.yaml", "--engine", "docker", "-o", "shop.toml"]);
+    assert_eq!(code, 1, "{output}");
+    has(
+        &output,
+        &[
+            "compose.yaml:27: build: ",
+            "docker build -t shop-old -f ",
+            "profiles debug",
+            "1 thing was not taken over",
+        ],
+    );
+    let path = format!("{}:{}", bed.path().join("bin").display(), std::env::var("PATH").unwrap_or_default());
+    bed.run_with(&["shop.toml"], |command| command.env("PATH", &path));
+    bed.wait_until_up();
+    assert_eq!(bed.read("migrated").trim(), bed.path().display().to_string());
+    bed.wait("the container of web", |bed| bed.read("bin/asked").contains("--name=shop-web-1"));
+    let asked = bed.read("bin/asked");
+    let at = |text: &str| {
+        asked.find(text).unwrap_or_else(|| panic!("docker was not asked for {text:?}:\n{asked}"))
+    };
+    let network = at("network create shop_default");
+    let db = at("run --rm --name=shop-db-1 --network=shop_default --network-alias db postgres");
+    at("exec shop-db-1 pg_isready");
+    let here = bed.path().display();
+    let web = at(&format!(
+        "run --rm --name=shop-web-1 --network=shop_default --publish=8080:80 --volume={here}/www:/www:ro \
+         --volume=shop_data:/data --env=MODE --network-alias web nginx:1"
+    ));
+    assert!(network < db && db < web, "{asked}");
+    bed.wait("the container of tool", |bed| bed.read("bin/asked").contains("--name=shop-tool-1"));
+    let asked = bed.read("bin/asked");
+    let tool = asked.lines().find(|line| line.contains("--name=shop-tool-1")).unwrap_or_default();
+    assert!(tool.contains("--network=host --volume=/app/modules tool") && !tool.contains("9000"), "{tool}");
+    bed.ask(&["stop", "web"]);
+    bed.stop();
+}
+
+#[test]
+fn a_compose_file_keeps_links_variables_and_options_of_its_images() {
+    let bed = Bed::new();
+    bed.write(".env", "DB_PASSWORD=secret\n");
+    bed.write(
+        "compose.yaml",
+        "services:\n  web: {image: w, command: ./serve, links: [\"db:sql\"], volumes_from: [\"db:ro\", \"container:old\"]}\n  \
+         db: {image: d, command: [\"--init=SET NAMES utf8\"], environment: [DB_PASSWORD, NOWHERE]}\n",
+    );
+    let (code, output) = import(&bed, &["compose", "compose.yaml", "--engine", "docker", "-o", "shop.toml"]);
+    assert_eq!(code, 0, "{output}");
+    let tree = bed.read("shop.toml");
+    has(
+        &tree,
+        &[
+            "after = [\"networks\", \"db\"]",
+            "\"--network-alias\", \"db\", \"--network-alias\", \"sql\"",
+            "-db-1:ro\", \"--volumes-from\", \"old\"",
+            "environment = { DB_PASSWORD = \"secret\" }",
+            "pass_environment = [\"NOWHERE\"]",
+        ],
+    );
+    let (code, output) = said(&bed, &["check", "shop.toml"]);
+    assert!(code == 0 && !output.contains("./serve is relative"), "{output}");
+}
+
+#[test]
+fn a_service_finds_in_its_env_files_what_compose_finds_there() {
+    let mut bed = Bed::new();
+    bed.write(".env", "HOST=db\n");
+    bed.write("a.env", "URL=sql://$HOST/x\nKEY='s3c$ret'\nOLD=$HOST\n");
+    bed.write("b.env", "OLD=new\nRAW=\"$HOST\"\n");
+    bed.write(
+        "compose.yaml",
+        "services:\n  web:\n    command: sh -c 'echo \"$$URL $$KEY $$OLD $$RAW\" > web; exec sleep 1000'\n    \
+         restart: always\n    env_file: [a.env, {path: b.env, format: raw}]\n",
+    );
+    let (code, output) = import(&bed, &["compose", "compose.yaml", "--engine", "docker", "-o", "shop.toml"]);
+    assert_eq!(code, 0, "{output}");
+    has(
+        &output,
+        &["a.env: a tree would read URL, OLD differently", "b.env: a tree would read RAW differently"],
+    );
+    assert!(!bed.read("shop.toml").contains("s3c"), "what needs not stand in the tree does not");
+    bed.run(&["shop.toml"]);
+    bed.wait("its variables", |bed| bed.read("web") == "sql://db/x s3c$ret new \"$HOST\"\n");
+    bed.stop();
+}
+
+#[test]
+fn limits_that_supervisord_raises_are_never_lowered() {
+    let bed = Bed::new();
+    let limits = |least: &str| {
+        bed.write(
+            "site.conf",
+            &format!("[supervisord]\nminfds={least}\nminprocs=200\n[program:a]\ncommand=sleep 1000\n"),
+        );
+        let (code, output) = import(&bed, &["supervisord", "site.conf", "-o", "site.toml", "--force"]);
+        assert_eq!(code, 0, "{output}");
+        let tree = bed.read("site.toml");
+        tree.lines().find(|line| line.starts_with("defaults.limits")).map(str::to_owned)
+    };
+    assert_eq!(limits("1024"), None, "everybody has as many");
+    let raised = limits("1025").unwrap_or_default();
+    assert!(raised.starts_with("defaults.limits = { nofile = \"1025:"), "{raised}");
+}
+
+#[test]
+fn what_cannot_be_imported_is_refused_with_all_its_places() {
+    let bed = Bed::new();
+    let check = |verb: &str, text: &[u8], output: &[&str]| {
+        fs::write(bed.path().join("file"), text).expect("a file of the bed can be written");
+        let (code, text) = import(&bed, &[verb, "file", "-o", "tree.toml"]);
+        assert_eq!(code, 78, "{text}");
+        has(&text, output);
+        assert!(!bed.path().join("tree.toml").exists(), "{text}");
+    };
+    check(
+        "supervisord",
+        b"[program:a]\ncommand=caf\xe9\n",
+        &["file: line 2: byte 0xe9 is not UTF-8", "iconv -f latin1"],
+    );
+    let wrong = b"[program:a]\ncommand=date +%d\nstopsignal=LOUD\n[program:b]\n[group:c]\nprograms=d\n";
+    check(
+        "supervisord",
+        wrong,
+        &["file:2: ", "file:3: stopsignal=LOUD", "file:4: [program:b] has no command", "file:6: "],
+    );
+    check(
+        "compose",
+        b"services:\n  a: {image: x, depends_on: [b]}\n",
+        &["file:2: a depends on b: no such service"],
+    );
+    check("compose", b"services: [\n", &["cannot read file: "]);
+    check("procfile", b"nothing\n", &["there is no NAME: COMMAND in it"]);
+}
+
+#[test]
+fn a_tree_that_somebody_changed_is_not_overwritten() {
+    let bed = Bed::new();
+    bed.write("Procfile", "a: sleep 1000\n");
+    let args = ["procfile", "Procfile", "-o", "a.toml"];
+    assert_eq!(import(&bed, &args).0, 0);
+    assert_eq!(import(&bed, &args).0, 0, "the same again");
+    bed.write("a.toml", "id = \"mine\"\n");
+    let (code, output) = import(&bed, &args);
+    assert!(code == 1 && output.contains("--force") && bed.read("a.toml").contains("mine"), "{output}");
+    assert_eq!(import(&bed, &[&args[..], &["--force"]].concat()).0, 0);
+}

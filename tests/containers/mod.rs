@@ -1,0 +1,3 @@
+//! Containers as services, under real container runtimes. These tests need root and `make needs`.
+
+mod podman;

@@ -1,0 +1,353 @@
+//! Containers as children, run by a real podman: those of `supervisors/containers.toml`, and one that says how it is inside.
+//!
+//! Needs what `examples/analysis/install` installs. Images and containers are in the directory of the test; no registry is
+//! asked.
+
+use std::cell::Cell;
+use std::fs;
+use std::process::{Command, Output, Stdio};
+use std::sync::{Mutex, PoisonError};
+
+use crate::support::bed::{Bed, free_port, kill, repository, write_program};
+
+/// A container that says when it can be asked to stop, and when it was.
+const LISTENS: &str = r#"
+id = "t"
+shutdown = "55s"
+[[child]]
+id = "s"
+shutdown = "50s"
+command = ["sh", "-c", "trap 'echo it was asked; exit 0' TERM; echo it listens; while :; do busybox sleep 0.05; done"]
+container = { image = "analysis", engine = "podman" }
+"#;
+
+/// A bed whose podman has its files there, too.
+struct Site(Bed);
+
+impl Site {
+    /// With the image of the analysis site.
+    fn new() -> Site {
+        let bed = Bed::new();
+        let at = |name: &str| bed.path().join(name).display().to_string();
+        let storage = format!(
+            "[storage]\ndriver = \"overlay\"\ngraphroot = {:?}\nrunroot = {:?}\n",
+            at("images"),
+            at("run")
+        );
+        bed.write("storage.conf", &storage);
+        let engine = "[engine]\nruntime = \"runc\"\nevents_logger = \"none\"\n";
+        bed.write("containers.conf", &format!("{engine}tmp_dir = {:?}\n", at("tmp")));
+        let site = Site(bed);
+        // The first podman of a machine makes the locks that all share, and another one fails meanwhile.
+        static FIRST: Mutex<()> = Mutex::new(());
+        let _alone = FIRST.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut setup = Command::new(repository("examples/analysis/setup"));
+        setup.args(["analysis", &at_of(&site.0, "site")]);
+        done(site.with_engine(&mut setup));
+        site
+    }
+
+    fn with_engine<'c>(&self, command: &'c mut Command) -> &'c mut Command {
+        let at = |name: &str| self.0.path().join(name);
+        command
+            .env("CONTAINERS_STORAGE_CONF", at("storage.conf"))
+            .env("CONTAINERS_CONF", at("containers.conf"))
+    }
+
+    /// Programs in `bin` come first.
+    fn run(&mut self, args: &[String]) {
+        let [storage, engine, own] =
+            ["storage.conf", "containers.conf", "bin"].map(|name| self.0.path().join(name));
+        let path = format!("{}:{}", own.display(), std::env::var("PATH").unwrap_or_default());
+        self.0.run_with(args, |command| {
+            command
+                .env("CONTAINERS_STORAGE_CONF", &storage)
+                .env("CONTAINERS_CONF", &engine)
+                .env("PATH", &path)
+        });
+    }
+
+    /// What is done instead of podman; the real one is `/usr/bin/podman`.
+    fn engine(&self, script: &str) {
+        fs::create_dir(self.0.path().join("bin")).expect("a directory can be made");
+        let text = format!("#!/bin/sh\n{script}\nexec /usr/bin/podman \"$@\"\n");
+        write_program(&self.0.path().join("bin/podman"), &text);
+    }
+
+    /// Names of all containers that the engine knows, dead ones too.
+    fn containers(&self) -> Vec<String> {
+        let mut podman = Command::new("podman");
+        let said = done(self.with_engine(podman.args(["ps", "--all", "--format={{.Names}}"])));
+        said.lines().map(str::to_owned).collect()
+    }
+}
+
+fn at_of(bed: &Bed, name: &str) -> String {
+    bed.path().join(name).display().to_string()
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        let mut podman = Command::new("podman");
+        let podman =
+            podman.args(["rm", "--all", "--force", "--time=0"]).stdout(Stdio::null()).stderr(Stdio::null());
+        self.with_engine(podman).status().ok();
+        // The engine mounts the directory of its images upon itself, and leaves that.
+        Command::new("umount")
+            .arg("-l")
+            .arg(self.0.path().join("images/overlay"))
+            .stderr(Stdio::null())
+            .status()
+            .ok();
+    }
+}
+
+/// What it says; it must succeed.
+fn done(command: &mut Command) -> String {
+    let Output { status, stdout, stderr } = command.output().unwrap_or_else(|e| panic!("{command:?}: {e}"));
+    assert!(status.success(), "{command:?}: {}", String::from_utf8_lossy(&stderr));
+    String::from_utf8_lossy(&stdout).into_owned()
+}
+
+fn children(pid: i32) -> Vec<i32> {
+    let text = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
+    text.split_whitespace().filter_map(|pid| pid.parse().ok()).collect()
+}
+
+/// The engine's monitor and the container's first process, below what stands for them. A client of the engine is a child,
+/// too, while it starts the container or asks something.
+fn inside(own: i32) -> Option<(i32, i32)> {
+    let [monitor] = children(own)[..] else { return None };
+    Some((monitor, *children(monitor).first()?))
+}
+
+#[test]
+fn a_container_is_a_service_whatever_of_it_dies() {
+    let mut site = Site::new();
+    let port = free_port();
+    let tree = [
+        repository("supervisors/containers.toml").display().to_string(),
+        "--var".to_owned(),
+        format!("state={}", at_of(&site.0, "site")),
+        "--var".to_owned(),
+        format!("port={port}"),
+    ];
+    site.run(&tree);
+    site.0.wait_until_up();
+    site.0.ask(&["start", "analysis/runs", "--arg", "source=crab"]);
+    site.0.wait("an analysis to be done", |bed| bed.path().join("site/results/crab.txt").exists());
+    site.0.wait("its container to be gone", |_| site.containers() == ["analysis.page"]);
+
+    let page = "analysis/page";
+    for whom in ["what stands for it", "the engine's monitor", "its first process"] {
+        let before = site.0.generation(page);
+        let own = site.0.pid(page);
+        let found = Cell::new(None);
+        site.0.wait("the engine to have started it", |_| {
+            found.set(inside(own));
+            found.get().is_some()
+        });
+        let (monitor, first) = found.get().expect("it was waited for");
+        let victim = match whom {
+            "what stands for it" => own,
+            "the engine's monitor" => monitor,
+            _ => first,
+        };
+        kill(victim, libc::SIGKILL);
+        site.0.wait(&format!("a new container after the end of {whom}"), |bed| bed.generation(page) > before);
+        site.0.wait_until_up();
+        assert!(!crate::support::bed::lives(first), "the old one lives on after the end of {whom}");
+        assert_eq!(site.containers(), ["analysis.page"], "after the end of {whom}");
+    }
+
+    let before = (site.0.generation(page), site.0.pid(page));
+    site.0.kill_keeper();
+    site.run(&tree);
+    site.0.wait_until_up();
+    assert_eq!(
+        (site.0.generation(page), site.0.pid(page)),
+        before,
+        "it lives through the death of the keeper"
+    );
+
+    kill(site.0.daemon(), libc::SIGTERM);
+    let ended = site.0.wait_for_the_end();
+    assert!(ended.success(), "{}", site.0.output());
+    assert_eq!(site.containers(), [] as [String; 0]);
+}
+
+#[test]
+fn what_a_tree_says_of_a_service_holds_in_its_container() {
+    let mut site = Site::new();
+    site.0.write("site.env", "TOKEN=hidden\n");
+    let text = r#"
+id = "t"
+
+[environment]
+PATH = "/bin:/usr/bin"
+
+[[child]]
+id                = "inside"
+shutdown          = "1s"
+command           = ["sh", "-c", "echo $(busybox id -u):$(busybox id -g) $(busybox pwd) $MODE $TOKEN $(ulimit -n); exec sleep 1000"]
+user              = "1000:100"
+working_directory = "/data"
+environment       = { MODE = "fast" }
+environment_file  = "site.env"
+limits            = { nofile = 64 }
+ready             = { exec = ["busybox", "test", "-e", "/data/crab"] }
+container         = { image = "analysis", engine = "podman", mounts = ["${dir}/site/data:/data:ro"] }
+
+[[child]]
+id        = "code"
+restart   = "temporary"
+command   = ["sh", "-c", "exit 7"]
+container = { image = "analysis", engine = "podman" }
+
+[[child]]
+id        = "asked"
+shutdown  = "50s"
+command   = ["sh", "-c", "trap 'echo asked as its image wants it; exit 0' INT; echo it listens; sleep 1000 & wait"]
+container = { image = "analysis", engine = "podman", options = ["--stop-signal=SIGINT"] }
+
+[[child]]
+id        = "runtime"
+restart   = "temporary"
+command   = ["sh", "-c", "echo it is $MODE; exit 8"]
+environment = { MODE = "small" }
+container = { rootfs = "${dir}/root", engine = "runc" }
+
+[[child]]
+id        = "missing"
+restart   = "temporary"
+container = { image = "localhost/nothing", engine = "podman", options = ["--pull=never"] }
+"#;
+    let tree = site.0.write("tree.toml", text);
+    let root = site.0.path().join("root/bin");
+    fs::create_dir_all(&root).expect("a directory can be made");
+    for name in ["sh", "busybox"] {
+        fs::copy("/bin/busybox", root.join(name)).expect("busybox is there: examples/analysis/install");
+    }
+    site.run(&[tree.display().to_string()]);
+    let ended = |bed: &Bed, path: &str| bed.client(&["why", path]);
+    site.0.wait("the first to be up", |bed| bed.client(&["is-up", "t/inside"]).status.success());
+    site.0.wait("its words", |bed| bed.output().contains("1000:100 /data fast hidden 64"));
+    for (path, end) in [("t/code", "exit 7"), ("t/runtime", "exit 8"), ("t/missing", "exit 125")] {
+        site.0.wait(&format!("{path} to end with {end}"), |bed| {
+            String::from_utf8_lossy(&ended(bed, path).stdout).contains(end)
+        });
+    }
+    for words in ["it is small", "localhost/nothing", "t/asked: it listens"] {
+        site.0.wait(words, |bed| bed.output().contains(words));
+    }
+    kill(site.0.daemon(), libc::SIGTERM);
+    assert!(site.0.wait_for_the_end().success());
+    assert!(site.0.output().contains("asked as its image wants it"), "{}", site.0.output());
+    assert_eq!(site.containers(), [] as [String; 0], "{}", site.0.output());
+}
+
+#[test]
+fn a_slow_engine_leaves_no_dead_container_however_short_the_shutdown_is() {
+    let mut site = Site::new();
+    site.engine("case \" $* \" in *' rm '*) sleep 1.2 ;; esac");
+    let tree = "id = \"t\"\nshutdown = \"1s\"\n[[child]]\nid = \"s\"\nshutdown = \"1s\"\ncommand = \"sleep 1000\"\n\
+        container = { image = \"analysis\", engine = \"podman\" }\n";
+    let tree = site.0.write("tree.toml", tree);
+    site.run(&[tree.display().to_string()]);
+    site.0.wait_until_up();
+    kill(site.0.pid("t/s"), libc::SIGKILL);
+    kill(site.0.daemon(), libc::SIGTERM);
+    assert!(site.0.wait_for_the_end().success(), "{}", site.0.output());
+    assert_eq!(site.containers(), [] as [String; 0], "{}", site.0.output());
+}
+
+/// What is left, and what woodward has said, when podman fails so often to say whose a container is whose monitor was killed.
+fn ended_while_the_engine_fails(times: usize) -> (Vec<String>, String) {
+    let mut site = Site::new();
+    let failed = at_of(&site.0, "failed");
+    site.engine(&format!(
+        "case $* in *ConmonPid*) echo >> {failed}\n\
+         [ $(wc -l < {failed}) -gt {times} ] || {{ echo 'Error: database is locked' >&2; exit 125; }} ;; esac"
+    ));
+    let tree =
+        site.0.write("tree.toml", &LISTENS.replace("id = \"s\"", "id = \"s\"\nrestart = \"temporary\""));
+    site.run(&[tree.display().to_string()]);
+    site.0.wait_until_up();
+    kill(site.0.pid("t/s"), libc::SIGKILL);
+    kill(site.0.daemon(), libc::SIGTERM);
+    site.0.wait_for_the_end();
+    (site.containers(), site.0.output())
+}
+
+#[test]
+fn an_engine_that_fails_for_a_moment_leaves_no_dead_container() {
+    let (left, said) = ended_while_the_engine_fails(3);
+    assert_eq!(left, [] as [String; 0], "{said}");
+}
+
+#[test]
+fn an_engine_that_cannot_tell_what_is_left_is_quoted() {
+    let (left, said) = ended_while_the_engine_fails(1000);
+    assert_eq!(left, ["t.s"], "nobody knows whose it is");
+    assert!(said.contains("cannot remove the container t.s: podman: Error: database is locked"), "{said}");
+}
+
+#[test]
+fn a_container_is_asked_to_stop_though_its_engine_has_not_gone_yet() {
+    let mut site = Site::new();
+    let gone = at_of(&site.0, "gone");
+    site.engine(&format!(
+        "case \" $* \" in *' run '*) /usr/bin/podman \"$@\" || exit\n\
+         until [ -e {gone} ]; do sleep 0.05; done; exit ;; esac"
+    ));
+    let tree = site.0.write("tree.toml", LISTENS);
+    site.run(&[tree.display().to_string()]);
+    site.0.wait("its words", |bed| bed.output().contains("it listens"));
+    kill(site.0.daemon(), libc::SIGTERM);
+    site.0.wait("it to be stopped", |bed| bed.state("t/s") == "stopping");
+    site.0.write("gone", "");
+    assert!(site.0.wait_for_the_end().success(), "{}", site.0.output());
+    assert!(site.0.output().contains("it was asked"), "{}", site.0.output());
+    assert_eq!(site.containers(), [] as [String; 0]);
+}
+
+#[test]
+fn a_container_that_somebody_has_paused_is_stopped_in_order() {
+    let mut site = Site::new();
+    let tree = site.0.write("tree.toml", &format!("{LISTENS}ready.log = \"it listens\"\n"));
+    site.run(&[tree.display().to_string()]);
+    site.0.wait_until_up();
+    done(site.with_engine(Command::new("podman").args(["pause", "t.s"])));
+    kill(site.0.daemon(), libc::SIGTERM);
+    assert!(site.0.wait_for_the_end().success(), "{}", site.0.output());
+    assert!(site.0.output().contains("it was asked"), "{}", site.0.output());
+    assert_eq!(site.containers(), [] as [String; 0]);
+}
+
+#[test]
+fn what_a_runtime_leaves_for_a_moment_is_not_taken_for_its_container() {
+    let mut bed = Bed::new();
+    let bin = bed.path().join("bin");
+    fs::create_dir(&bin).expect("a directory can be made");
+    // crun leaves a process that ends a moment later; here it comes last and stays longer.
+    write_program(
+        &bin.join("runc"),
+        "#!/bin/sh\n/usr/sbin/runc \"$@\" || exit\ncase \" $* \" in *' run '*) sleep 0.5 & ;; esac\n",
+    );
+    let root = bed.path().join("root/bin");
+    fs::create_dir_all(&root).expect("a directory can be made");
+    for name in ["sh", "busybox"] {
+        fs::copy("/bin/busybox", root.join(name)).expect("busybox is there: examples/analysis/install");
+    }
+    let tree = bed.write(
+        "tree.toml",
+        "id = \"t\"\n[[child]]\nid = \"s\"\nrestart = \"temporary\"\n\
+         command = [\"sh\", \"-c\", \"busybox sleep 2; exit 8\"]\n\
+         container = { rootfs = \"${dir}/root\", engine = \"runc\" }\n",
+    );
+    let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap_or_default());
+    bed.run_with(&[tree.display().to_string()], |command| command.env("PATH", &path));
+    bed.wait("its end", |bed| {
+        String::from_utf8_lossy(&bed.client(&["why", "t/s"]).stdout).contains("exit 8")
+    });
+}

@@ -1,0 +1,126 @@
+//! `woodward top` in a real terminal multiplexer, by its keys.
+
+use std::process::Command;
+
+use crate::support::bed::{Bed, kill, lives, program};
+use crate::support::daemon::daemon_pid;
+
+/// A terminal of its own. Dropping it ends what runs there.
+struct Terminal(String);
+
+impl Terminal {
+    fn run(&self, args: &[&str]) -> String {
+        let out = Command::new("tmux").args(["-L", &self.0]).args(args).output();
+        let out = out.expect("tmux is installed: make needs");
+        assert!(out.status.success(), "{args:?}: {}", String::from_utf8_lossy(&out.stderr));
+        String::from_utf8_lossy(&out.stdout).into_owned()
+    }
+
+    fn shows(&self, text: &str) -> bool {
+        self.run(&["capture-pane", "-p"]).contains(text)
+    }
+}
+
+impl Drop for Terminal {
+    fn drop(&mut self) {
+        // It may have ended with its last window.
+        let _ = Command::new("tmux").args(["-L", &self.0, "kill-server"]).output();
+    }
+}
+
+#[test]
+fn the_tree_is_seen_and_steered_with_keys() {
+    let text = "id = \"t\"\n[[child]]\nid = \"g\"\n[[child.child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n";
+    let bed = Bed::up(text);
+    let before = bed.pid("t/g/a");
+    let terminal = Terminal(format!("woodward-{}", std::process::id()));
+    let line = format!("LC_ALL=C.UTF-8 {} top --socket {}", program().display(), bed.socket().display());
+    terminal.run(&["-f", "/dev/null", "new-session", "-d", "-x", "110", "-y", "20", &line]);
+    bed.wait("the tree on the screen", |_| terminal.shows(&before.to_string()));
+    terminal.run(&["send-keys", "End", "r"]);
+    bed.wait("the question", |_| terminal.shows("restart t/g/a? y/n"));
+    terminal.run(&["send-keys", "y"]);
+    bed.wait("the restart", |bed| {
+        let row = bed.row("t/g/a");
+        row["state"] == "up" && row["pid"] != before
+    });
+    terminal.run(&["send-keys", "Enter"]);
+    bed.wait("the reason", |_| terminal.shows("t/g/a was restarted"));
+    terminal.run(&["send-keys", "q", "q"]);
+    bed.wait("its end", |_| {
+        !Command::new("tmux").args(["-L", &terminal.0, "ls"]).status().is_ok_and(|s| s.success())
+    });
+    bed.stop();
+}
+
+#[test]
+fn keys_count_while_the_daemon_hangs() {
+    let bed = Bed::up("id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n");
+    let terminal = Terminal(format!("woodward-hangs-{}", std::process::id()));
+    let line = format!("{} top --socket {}", program().display(), bed.socket().display());
+    terminal.run(&["-f", "/dev/null", "new-session", "-d", "-x", "110", "-y", "20", &line]);
+    let pid = bed.pid("t/a").to_string();
+    bed.wait("the tree on the screen", |_| terminal.shows(&pid));
+    let daemon = daemon_pid(&bed).expect("a daemon runs");
+    kill(daemon, libc::SIGSTOP);
+    terminal.run(&["send-keys", "End", "Enter"]);
+    bed.wait("the question", |_| terminal.shows("why t/a: asking the daemon"));
+    terminal.run(&["send-keys", "/"]);
+    bed.wait("a search", |_| terminal.shows("search:"));
+    // The answer waits for the end of the search.
+    bed.wait("what is wrong", |_| terminal.shows("this is what was last known"));
+    assert!(terminal.shows("search:") && terminal.shows(&pid));
+    terminal.run(&["send-keys", "Escape"]);
+    bed.wait("the answer", |_| terminal.shows("silent for 10s"));
+    terminal.run(&["send-keys", "q"]);
+    bed.wait("its end", |_| {
+        !Command::new("tmux").args(["-L", &terminal.0, "ls"]).status().is_ok_and(|s| s.success())
+    });
+    kill(daemon, libc::SIGCONT);
+    bed.stop();
+}
+
+#[test]
+fn it_ends_with_its_terminal_where_nobody_is_told_of_that() {
+    let bed = Bed::up("id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n");
+    let terminal = Terminal(format!("woodward-gone-{}", std::process::id()));
+    let (top, pid) = (program().display().to_string(), bed.path().join("pid"));
+    let line = format!(
+        "trap '' HUP; echo $$ >{}; exec {top} top --socket {}",
+        pid.display(),
+        bed.socket().display()
+    );
+    terminal.run(&["-f", "/dev/null", "new-session", "-d", "-x", "80", "-y", "20", &line]);
+    bed.wait("the tree on the screen", |_| terminal.shows("q quit"));
+    let pid = bed.read("pid").trim().parse().expect("a number");
+    assert!(lives(pid));
+    drop(terminal);
+    bed.wait("its end", |_| !lives(pid));
+    bed.stop();
+}
+
+#[test]
+fn what_a_person_wrote_cannot_steer_the_terminal_of_another() {
+    let bed = Bed::up("id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n");
+    bed.ask(&["restart", "t/a", "-m", "for a\x1b]0;new title\x07\nreason"]);
+    for verb in ["status", "why", "events"] {
+        let said = bed.ask(&[verb, "t/a"]);
+        assert!(said.contains("new title?") && !said.contains(['\x1b', '\x07']), "{verb}: {said:?}");
+    }
+    bed.stop();
+}
+
+#[test]
+fn pictures_are_well_formed_whatever_a_name_says() {
+    let bed =
+        Bed::up("id = \"t\"\ndescription = \"<x> & y\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n");
+    let file = bed.path().join("tree.toml").display().to_string();
+    bed.ask(&["restart", "t/a", "-m", "<script>alert(1)</script> & more"]);
+    for picture in [bed.ask(&["plan", &file, "--svg"]), bed.ask(&["why", "t/a", "--svg"])] {
+        let file = bed.write("picture.svg", &picture);
+        let read = Command::new("xmllint").arg("--noout").arg(file).output().expect("xmllint is installed");
+        assert!(read.status.success(), "{}\n{picture}", String::from_utf8_lossy(&read.stderr));
+        assert!(picture.starts_with("<svg ") && !picture.contains("<script>"), "{picture}");
+    }
+    bed.stop();
+}

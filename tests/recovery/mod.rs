@@ -1,0 +1,6 @@
+//! Services survive the death or replacement of the daemon and the keeper. These tests need only sh and Python.
+
+pub mod keeper_death;
+mod kills;
+mod survival;
+mod upgrade;

@@ -1,0 +1,493 @@
+//! The daemon dies, the services do not notice.
+
+use std::cell::RefCell;
+use std::fs;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use crate::support::bed::{Bed, kill, lives};
+use crate::support::daemon::{daemon_pid, kill_the_daemon};
+
+fn three() -> String {
+    let child = |id: &str| {
+        format!("[[child]]\nid = {id:?}\ncommand = [\"sh\", \"-c\", \"echo {id} >> log; exec sleep 1000\"]\n")
+    };
+    format!("id = \"t\"\nintensity = 1000\n{}{}{}", child("a"), child("b"), child("c"))
+}
+
+/// Services started in order may write in another one.
+fn starts(bed: &Bed) -> Vec<String> {
+    let mut all: Vec<String> = bed.read("log").lines().map(String::from).collect();
+    all.sort();
+    all
+}
+
+#[test]
+fn services_survive_their_daemon_with_process_and_generation() {
+    let bed = Bed::up(&three());
+    let paths = ["t/a", "t/b", "t/c"];
+    let before = paths.map(|path| (bed.pid(path), bed.generation(path)));
+    for _ in 0..3 {
+        kill_the_daemon(&bed);
+        bed.wait_until_up();
+        assert_eq!(paths.map(|path| (bed.pid(path), bed.generation(path))), before);
+    }
+    bed.wait("each start to have said so once", |bed| starts(bed) == ["a", "b", "c"]);
+    kill(before[1].0, libc::SIGKILL);
+    bed.wait("the restart", |bed| {
+        bed.row("t/b")["pid"].as_i64().is_some_and(|pid| pid != i64::from(before[1].0))
+    });
+    assert!(bed.generation("t/b") > before[1].1);
+    bed.stop();
+}
+
+#[test]
+fn a_daemon_follows_where_the_run_state_was_removed() {
+    let bed = Bed::up(&three());
+    let before = (bed.pid("t/a"), bed.generation("t/a"));
+    fs::remove_dir_all(bed.path().join("state/t/run")).expect("removed");
+    kill_the_daemon(&bed);
+    bed.wait_until_up();
+    assert_eq!((bed.pid("t/a"), bed.generation("t/a")), before);
+    bed.stop();
+}
+
+#[test]
+fn a_service_that_ended_without_a_daemon_is_restarted_by_the_next_one() {
+    let bed = Bed::up(&three());
+    bed.wait("the first starts to have said so", |bed| starts(bed) == ["a", "b", "c"]);
+    let (old, service) = (daemon_pid(&bed).expect("a daemon runs"), bed.pid("t/b"));
+    kill(old, libc::SIGSTOP);
+    kill(service, libc::SIGKILL);
+    kill(old, libc::SIGKILL);
+    bed.wait("the restart", |bed| {
+        bed.client(&["status", "--json"]).status.success()
+            && bed.row("t/b")["pid"].as_i64().is_some_and(|pid| pid != i64::from(service))
+    });
+    bed.wait_until_up();
+    bed.wait("each start to have said so once", |bed| starts(bed) == ["a", "b", "b", "c"]);
+    bed.stop();
+}
+
+/// Puts the processes of a service into the group that its generation would have there: `t/s/17`, not `t/s+17`.
+fn as_the_first_release_has_it(bed: &Bed, path: &str, processes: &[i32]) {
+    let own = bed.control_group(path);
+    let id = path.rsplit('/').next().expect("a path has an id");
+    let group = own.with_file_name(id).join(bed.generation(path).to_string());
+    fs::create_dir_all(&group).expect("a control group can be made");
+    for pid in processes {
+        fs::write(group.join("cgroup.procs"), pid.to_string()).expect("a process can be moved");
+    }
+    fs::remove_dir(own).expect("nobody is left there");
+}
+
+#[test]
+fn whoever_takes_over_finds_what_a_service_leaves_behind_after_a_restart_too() {
+    let script = "[ -e again ] || { touch again; exit 3; }; setsid sleep 1000 & echo $! > left; wait";
+    let mut bed =
+        Bed::up(&format!("id = \"t\"\n[[child]]\nid = \"s\"\ncommand = [\"sh\", \"-c\", {script:?}]\n"));
+    let tree = bed.path().join("tree.toml").display().to_string();
+    for death in ["daemon", "keeper", "daemon of the first release"] {
+        bed.wait("somebody to be left behind", |bed| bed.read("left").ends_with('\n'));
+        let (service, left) = (bed.pid("t/s"), bed.read("left").trim().parse().expect("a process"));
+        if death == "keeper" {
+            bed.kill_keeper();
+            bed.run(&[&tree]);
+        } else {
+            if death.contains("first") {
+                as_the_first_release_has_it(&bed, "t/s", &[service, left]);
+            }
+            kill_the_daemon(&bed);
+        }
+        bed.wait_until_up();
+        assert_eq!((bed.pid("t/s"), lives(left)), (service, true), "after the death of the {death}");
+        fs::remove_file(bed.path().join("left")).expect("it is there");
+        kill(service, libc::SIGTERM);
+        bed.wait("the next start", |bed| {
+            bed.row("t/s")["pid"].as_i64().is_some_and(|pid| pid != i64::from(service))
+        });
+        assert!(!lives(left), "after the death of the {death}");
+    }
+    bed.stop();
+}
+
+#[test]
+fn jobs_that_a_stop_leaves_alone_live_on_whoever_takes_over_and_end_with_woodward() {
+    let script = "setsid sleep 1000 & echo $! >> jobs; exec sleep 1000";
+    let mut bed = Bed::up(&format!(
+        "id = \"t\"\n[[child]]\nid = \"s\"\nstop.kill = \"process\"\ncommand = [\"sh\", \"-c\", {script:?}]\n"
+    ));
+    let tree = bed.path().join("tree.toml").display().to_string();
+    let jobs = |bed: &Bed| -> Vec<i32> {
+        bed.read("jobs").lines().map(|line| line.parse().expect("a process")).collect()
+    };
+    bed.wait("the first job", |bed| jobs(bed).len() == 1);
+    bed.ask(&["restart", "t/s"]);
+    for (round, death) in ["daemon", "keeper", "daemon", "keeper"].into_iter().enumerate() {
+        bed.wait_until_up();
+        bed.wait("the job of this start", |bed| jobs(bed).len() == round + 2);
+        let is_stopped = round > 1;
+        if is_stopped {
+            bed.ask(&["stop", "t/s"]);
+        }
+        if death == "keeper" {
+            bed.kill_keeper();
+            bed.run(&[&tree]);
+            bed.wait("the next daemon", |bed| bed.client(&["status", "--json"]).status.success());
+        } else {
+            kill_the_daemon(&bed);
+        }
+        assert!(jobs(&bed).into_iter().all(lives), "after the death of the {death}, stopped: {is_stopped}");
+        bed.ask(&[if is_stopped { "start" } else { "restart" }, "t/s"]);
+    }
+    bed.wait("the last job", |bed| jobs(bed).len() == 6);
+    let all = jobs(&bed);
+    assert!(all.iter().copied().all(lives), "after all starts");
+    bed.stop();
+    assert!(!all.into_iter().any(lives), "an ordered stop leaves nothing");
+}
+
+#[test]
+fn a_one_shot_that_has_left_a_job_alone_is_not_done_again_by_the_next_keeper() {
+    let mut bed = Bed::up(
+        "id = \"t\"\n[[child]]\nid = \"s\"\nkind = \"oneshot\"\nstop.kill = \"process\"\n\
+         command = [\"sh\", \"-c\", \"setsid sleep 1000 & echo $! >> jobs\"]\n",
+    );
+    let tree = bed.path().join("tree.toml").display().to_string();
+    bed.wait("its end", |bed| bed.state("t/s") == "done");
+    bed.kill_keeper();
+    bed.run(&[&tree]);
+    bed.wait("the next daemon", |bed| bed.client(&["status", "--json"]).status.success());
+    bed.wait("what it was", |bed| bed.state("t/s") == "done");
+    let jobs = bed.read("jobs");
+    assert!(jobs.trim().parse().is_ok_and(lives), "one job, and the same: {jobs}");
+    bed.stop();
+}
+
+#[test]
+fn a_service_that_is_no_longer_in_the_file_is_stopped() {
+    let mut bed = Bed::up(&three());
+    let (kept, dropped) = (bed.pid("t/a"), bed.pid("t/c"));
+    bed.kill_keeper();
+    let tree = three();
+    let file = bed.write("tree.toml", tree.rsplit_once("[[child]]").expect("three children").0);
+    bed.run(&[file.as_os_str()]);
+    bed.wait("the end of c", |_| !lives(dropped));
+    bed.wait_until_up();
+    assert_eq!(bed.pid("t/a"), kept);
+    assert_eq!(bed.status().len(), 3);
+    bed.stop();
+}
+
+#[test]
+fn a_broken_tree_file_does_not_end_what_runs() {
+    let bed = Bed::up(&three());
+    let before = ["t/a", "t/b", "t/c"].map(|path| bed.pid(path));
+    bed.write("tree.toml", "id = ");
+    kill_the_daemon(&bed);
+    bed.wait_until_up();
+    assert_eq!(["t/a", "t/b", "t/c"].map(|path| bed.pid(path)), before);
+    bed.stop();
+}
+
+#[test]
+fn a_broken_tree_file_does_not_keep_a_new_keeper_from_what_runs() {
+    let mut bed = Bed::up(&three());
+    let before = ["t/a", "t/b", "t/c"].map(|path| bed.pid(path));
+    bed.kill_keeper();
+    let file = bed.write("tree.toml", &three().replace("[[child]]", "[[child]"));
+    bed.run(&[file.as_os_str()]);
+    bed.wait_until_up();
+    assert_eq!(["t/a", "t/b", "t/c"].map(|path| bed.pid(path)), before);
+    assert!(bed.output().contains("what runs goes on as it was applied last"), "{}", bed.output());
+    kill(before[0], libc::SIGKILL);
+    bed.wait("the restart", |bed| bed.row("t/a")["restarts"] == 1 && bed.state("t/a") == "up");
+    bed.stop();
+}
+
+#[test]
+fn a_new_daemon_tells_what_happened_before_its_birth() {
+    let bed = Bed::up(&three());
+    kill(bed.pid("t/b"), libc::SIGKILL);
+    bed.wait("the restart", |bed| bed.row("t/b")["restarts"] == 1 && bed.state("t/b") == "up");
+    let told = bed.ask(&["events", "--json"]);
+    let first = bed.ask(&["why", "t/b"]);
+    kill_the_daemon(&bed);
+    bed.wait_until_up();
+    let after = bed.ask(&["events", "--json"]);
+    assert!(after.starts_with(&told), "{told}\n---\n{after}");
+    assert_eq!(after.matches("daemon started").count(), 2);
+    // The chain of the crash is the same; what follows it is of another moment.
+    let chain = |text: &str| text.split("\nnow ").next().map(str::to_owned);
+    assert_eq!(chain(&bed.ask(&["why", "t/b"])), chain(&first));
+    let numbers = after
+        .lines()
+        .filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok()?["seq"].as_u64());
+    assert!(numbers.zip(1..).all(|(found, expected)| found == expected));
+    bed.stop();
+}
+
+#[test]
+fn a_new_daemon_has_the_last_lines_of_what_is_down() {
+    let script = "echo the reason; exec sleep 1000";
+    let ready = "ready = { log = \"the reason\" }";
+    let bed = Bed::up(&format!(
+        "id = \"t\"\n[[child]]\nid = \"a\"\ncommand = [\"sh\", \"-c\", {script:?}]\n{ready}\n"
+    ));
+    bed.ask(&["stop", "t/a"]);
+    kill_the_daemon(&bed);
+    assert_eq!(bed.state("t/a"), "stopped");
+    assert!(bed.ask(&["logs", "t/a"]).contains("the reason"), "{}", bed.ask(&["logs"]));
+    bed.stop();
+}
+
+#[test]
+fn a_copy_of_the_state_of_a_woodward_that_runs_harms_none_of_its_services() {
+    let bed = Bed::up(&three());
+    let paths = ["t/a", "t/b", "t/c"];
+    let before = paths.map(|path| bed.pid(path));
+    let copy = bed.path().join("restored");
+    let mut cp = Command::new("cp");
+    cp.args(["-r", "--no-target-directory"]).arg(bed.path().join("state")).arg(&copy);
+    // Sockets are no files.
+    let _ = cp.stderr(Stdio::null()).status();
+    let try_it = |line: &[&str]| {
+        let mut command = bed.command();
+        command.args(line).args(["tree.toml", "--state", "restored"]).env_remove("WOODWARD_SOCKET");
+        let output = command.output().expect("the program runs");
+        (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
+    };
+    for line in [["run", "--socket", "other"].as_slice(), &["sweep"]] {
+        let (code, errors) = try_it(line);
+        assert!(code == Some(75) && errors.contains("restored/t/run is a copy of"), "{code:?} {errors}");
+    }
+    assert_eq!(paths.map(|path| bed.pid(path)), before);
+    fs::remove_dir_all(copy.join("t/run")).expect("as the hint says");
+    assert_eq!(try_it(&["sweep"]).0, Some(0));
+    assert_eq!(paths.map(|path| bed.pid(path)), before);
+    bed.stop();
+}
+
+#[test]
+fn without_any_daemon_the_last_facts_are_read_all_the_same() {
+    let mut bed = Bed::up(&three());
+    kill(bed.pid("t/b"), libc::SIGKILL);
+    bed.wait("the restart", |bed| bed.row("t/b")["restarts"] == 1 && bed.state("t/b") == "up");
+    let state = bed.path().join("state");
+    let room = daemon_pid(&bed).expect("a daemon runs");
+    kill(bed.daemon(), libc::SIGKILL);
+    kill(room, libc::SIGKILL);
+    let _ = bed.wait_for_the_end();
+    bed.wait("the end of the daemon, which may be writing", |_| !lives(room));
+    // Nothing but the run state may have them.
+    fs::remove_dir_all(state.join("t/history")).expect("it is there");
+    let ask = |verb: &[&str]| {
+        let mut command = bed.command();
+        command.env_remove("WOODWARD_SOCKET").args(verb).arg("--state").arg(&state);
+        String::from_utf8_lossy(&command.output().expect("the program runs").stdout).into_owned()
+    };
+    assert!(ask(&["events", "t/b"]).contains("ended: SIGKILL"), "{}", ask(&["events", "t/b"]));
+    assert!(
+        ask(&["why", "t/b"]).contains("t/b was restarted because it was killed"),
+        "{}",
+        ask(&["why", "t/b"])
+    );
+}
+
+#[test]
+fn a_kernel_that_fails_again_and_again_costs_no_service() {
+    let mut bed = Bed::new();
+    bed.fail_at("t/b");
+    let tree = bed.write("tree.toml", &three());
+    bed.run(&[tree]);
+    bed.wait_until_up();
+    let paths = ["t/a", "t/b", "t/c"];
+    let before = paths.map(|path| (bed.pid(path), bed.generation(path)));
+    let first = daemon_pid(&bed).expect("a daemon runs");
+    assert!(bed.client(&["hold", "t/a", "-m", "measuring"]).status.success());
+    let told = |bed: &Bed| -> Vec<String> {
+        let facts = bed.client(&["events", "--json"]).stdout;
+        let facts = String::from_utf8_lossy(&facts).into_owned();
+        facts.lines().filter(|line| line.contains("kernel_failed")).map(str::to_owned).collect()
+    };
+    // Three within ten seconds end the daemon: a machine that takes longer for three needs more of them.
+    let (begin, mut failures) = (Instant::now(), 0);
+    let last = RefCell::new(String::new());
+    while !last.borrow().contains("the daemon ends") {
+        assert_eq!(daemon_pid(&bed), Some(first));
+        assert!(!bed.client(&["hold", "t/b"]).status.success());
+        failures += 1;
+        // Asked once more, nobody might answer: the daemon may have ended meanwhile.
+        bed.wait("the failure to be told", |bed| {
+            let mut told = told(bed);
+            let all = told.len() == failures;
+            last.replace(told.pop().unwrap_or_default());
+            all
+        });
+    }
+    assert!(failures == 3 || begin.elapsed() > Duration::from_secs(10), "{failures} failures");
+    bed.wait("another daemon", |bed| {
+        daemon_pid(bed).is_some_and(|new| new != first) && bed.client(&["status", "--json"]).status.success()
+    });
+    assert_eq!(paths.map(|path| (bed.pid(path), bed.generation(path))), before);
+    assert_eq!(bed.row("t/a")["held"]["text"], "measuring");
+    assert_eq!(told(&bed).len(), failures);
+    bed.stop();
+}
+
+#[test]
+fn words_of_persons_survive_the_daemon() {
+    let bed = Bed::up(&three());
+    bed.ask(&["hold", "t/a", "-m", "measuring"]);
+    bed.ask(&["stop", "t/b"]);
+    let before = ["t/a", "t/b"].map(|path| bed.row(path));
+    for _ in 0..2 {
+        kill_the_daemon(&bed);
+        for row in &before {
+            let now = bed.row(row["path"].as_str().expect("a path"));
+            for key in ["state", "held", "reason", "exit", "restarts", "generation", "pid"] {
+                assert_eq!(now[key], row[key], "{key}");
+            }
+        }
+    }
+    // Still held: an end is noted, and nothing follows.
+    kill(bed.pid("t/a"), libc::SIGKILL);
+    bed.wait("the end", |bed| bed.state("t/a") == "stopped");
+    kill_the_daemon(&bed);
+    assert_eq!(bed.state("t/a"), "stopped");
+    bed.ask(&["release", "t/a"]);
+    bed.wait("the start", |bed| bed.state("t/a") == "up");
+    bed.ask(&["start", "t/b"]);
+    assert_eq!(bed.state("t/b"), "up");
+    bed.stop();
+}
+
+#[test]
+fn a_back_off_goes_on_and_restarts_count_on() {
+    let text = "id = \"t\"\nintensity = 2\nperiod = \"1h\"\n[[child]]\nid = \"a\"\n\
+                backoff = { immediate = 1, first = \"1h\", max = \"1h\" }\ncommand = [\"sleep\", \"1000\"]\n\
+                [[child]]\nid = \"b\"\ncommand = [\"sleep\", \"1000\"]\nbackoff = false\n";
+    let bed = Bed::up(text);
+    kill(bed.pid("t/a"), libc::SIGKILL);
+    bed.wait("the restart", |bed| bed.row("t/a")["restarts"] == 1 && bed.state("t/a") == "up");
+    kill_the_daemon(&bed);
+    kill(bed.pid("t/a"), libc::SIGKILL);
+    bed.wait("the delay", |bed| bed.state("t/a") == "backoff");
+    let next = bed.row("t/a")["next"].as_str().expect("a time")[..16].to_owned();
+    kill_the_daemon(&bed);
+    let row = bed.row("t/a");
+    assert_eq!((row["state"].as_str(), &row["restarts"]), (Some("backoff"), &1.into()));
+    assert_eq!(row["next"].as_str().expect("a time")[..14], next[..14]);
+    assert_eq!(bed.row("t")["limit"]["used"], 2);
+    // One too many, over three daemons.
+    let keeper = bed.daemon();
+    kill(bed.pid("t/b"), libc::SIGKILL);
+    let mut bed = bed;
+    assert_eq!(bed.wait_for_the_end().code(), Some(1), "{}", bed.output());
+    assert!(!lives(keeper));
+    assert_eq!(bed.leftovers(), [] as [String; 0]);
+}
+
+#[test]
+fn a_oneshot_is_not_done_twice_and_instances_keep_their_arguments() {
+    let text = "id = \"t\"\n[[child]]\nid = \"once\"\nkind = \"oneshot\"\n\
+                command = [\"sh\", \"-c\", \"echo once >> log\"]\nstop.kill = \"group\"\n\
+                [[child]]\nid = \"pool\"\nstrategy = \"simple_one_for_one\"\nintensity = 100\n\
+                [child.template]\nid = \"w\"\nbackoff = false\n\
+                command = [\"sh\", \"-c\", \"echo $0 >> log; exec sleep 1000\", \"${arg.name}\"]\n";
+    let bed = Bed::up(text);
+    bed.ask(&["start", "t/pool", "--arg", "name=ada"]);
+    bed.wait("its line", |bed| bed.read("log") == "once\nada\n");
+    let pid = bed.pid("t/pool/w#1");
+    kill_the_daemon(&bed);
+    assert_eq!((bed.pid("t/pool/w#1"), bed.state("t/once").as_str()), (pid, "done"));
+    kill(pid, libc::SIGKILL);
+    bed.wait("another line", |bed| bed.read("log") == "once\nada\nada\n");
+    bed.ask(&["start", "t/pool", "--arg", "name=bob"]);
+    bed.wait("the second", |bed| bed.read("log").ends_with("bob\n"));
+    assert_eq!(bed.state("t/pool/w#2"), "up");
+    bed.stop();
+}
+
+#[test]
+fn what_is_being_stopped_when_the_daemon_dies_is_stopped_by_the_next_one() {
+    let script = "trap '' TERM; echo up; while :; do sleep 0.05; done";
+    let text = format!(
+        "id = \"t\"\n[[child]]\nid = \"a\"\nshutdown = \"2s\"\nready = {{ log = \"up\" }}\n\
+         command = [\"sh\", \"-c\", {script:?}]\n"
+    );
+    let bed = Bed::up(&text);
+    let pid = bed.pid("t/a");
+    let mut asked = bed.command().args(["stop", "t/a"]).spawn().expect("the program can be started");
+    // It may be over before anybody looks.
+    bed.wait("the stop", |bed| bed.state("t/a") != "up");
+    kill_the_daemon(&bed);
+    asked.wait().expect("our own child can be waited for");
+    bed.wait("its end", |bed| bed.state("t/a") == "stopped");
+    assert!(!lives(pid));
+    bed.stop();
+}
+
+#[test]
+fn what_a_service_says_while_no_daemon_listens_is_heard_by_the_next_one() {
+    let notify = "import os, socket, time\n\
+                  while not os.path.exists('go'): time.sleep(0.001)\n\
+                  s = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)\n\
+                  s.sendto(b'READY=1', os.environ['NOTIFY_SOCKET'])\n\
+                  open('said', 'w').close()\ntime.sleep(1000)\n";
+    let newline = "while [ ! -e go ]; do sleep 0.001; done; echo >&3; touch wrote; exec sleep 1000";
+    let text = format!(
+        "id = \"t\"\norder = \"dependencies\"\n\
+         [[child]]\nid = \"n\"\nready = {{ notify = true }}\ncommand = [\"python3\", \"-c\", {notify:?}]\n\
+         [[child]]\nid = \"d\"\nready = {{ fd = 3 }}\ncommand = [\"sh\", \"-c\", {newline:?}]\n"
+    );
+    let bed = Bed::started(&text);
+    bed.wait("both to be started", |bed| ["t/n", "t/d"].iter().all(|path| bed.row(path)["pid"].is_number()));
+    let daemon = daemon_pid(&bed).expect("a daemon runs");
+    kill(daemon, libc::SIGSTOP);
+    bed.write("go", "");
+    bed.wait("both to speak", |bed| ["said", "wrote"].iter().all(|name| bed.path().join(name).exists()));
+    kill(daemon, libc::SIGKILL);
+    bed.wait("both to be ready", |bed| bed.client(&["is-up"]).status.success());
+    bed.stop();
+}
+
+/// SIGTERM to the keeper: everything must end without a daemon's help.
+fn check_stopped_by_the_keeper(mut bed: Bed) {
+    kill(bed.daemon(), libc::SIGTERM);
+    assert_eq!(bed.wait_for_the_end().code(), Some(75), "{}", bed.output());
+    assert_eq!(bed.leftovers(), [] as [String; 0]);
+}
+
+#[test]
+fn with_a_stopped_daemon_sigterm_stops_everything() {
+    let bed = Bed::up(&three());
+    kill(daemon_pid(&bed).expect("a daemon runs"), libc::SIGSTOP);
+    check_stopped_by_the_keeper(bed);
+}
+
+#[test]
+fn with_a_daemon_that_dies_again_and_again_sigterm_stops_everything() {
+    let bed = Bed::up(&three());
+    // What was applied is lost, and what lies on the disk is no tree.
+    bed.write("tree.toml", "id = ");
+    bed.write("state/t/run/applied.json", "");
+    kill(daemon_pid(&bed).expect("a daemon runs"), libc::SIGKILL);
+    bed.wait("a complaint", |bed| bed.output().contains("nothing was started"));
+    check_stopped_by_the_keeper(bed);
+}
+
+#[test]
+fn everything_is_shown_as_it_was_after_the_death_of_the_daemon() {
+    let child = |n: usize| format!("[[child]]\nid = \"w{n}\"\ncommand = [\"sleep\", \"1000\"]\n");
+    let bed = Bed::up(&format!("id = \"t\"\n{}", (0..300).map(child).collect::<String>()));
+    let shown = |bed: &Bed| -> Vec<_> {
+        let rows = bed.status().into_iter();
+        rows.map(|row| ["path", "state", "pid", "generation", "restarts"].map(|key| row[key].clone()))
+            .collect()
+    };
+    let before = shown(&bed);
+    kill_the_daemon(&bed);
+    assert_eq!(shown(&bed), before);
+    bed.stop();
+}

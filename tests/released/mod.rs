@@ -1,0 +1,69 @@
+//! What a release stored and offered goes on working. Each folder in `tests/released` is one release, named by its commit;
+//! its README says how one is made and what to do when a stored format changes. What is added breaks nothing here, what is
+//! lost or changed does, and is named.
+
+/// A program that uses everything of `woodward::embed`; that it compiles is the test.
+#[rustfmt::skip]
+#[path = "2723e97/embed.rs"]
+mod embed_of_2723e97;
+mod offered;
+mod register;
+mod stored;
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use crate::support::bed::repository;
+
+/// The folder that `tests/released/make` is writing; else the rules are checked.
+fn making() -> Option<PathBuf> {
+    std::env::var_os("WOODWARD_RELEASE").map(|name| repository("tests/released").join(name))
+}
+
+/// The folders of all releases.
+fn releases() -> Vec<PathBuf> {
+    let entries = fs::read_dir(repository("tests/released")).expect("the releases can be listed");
+    let mut folders: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
+    folders.retain(|path| path.is_dir());
+    folders.sort();
+    assert!(!folders.is_empty(), "no release in tests/released");
+    folders
+}
+
+/// The name of a release.
+fn name(release: &Path) -> String {
+    release.file_name().unwrap_or_default().to_string_lossy().into_owned()
+}
+
+fn read(file: &Path) -> String {
+    fs::read_to_string(file).unwrap_or_else(|error| panic!("cannot read {}: {error}", file.display()))
+}
+
+fn write(file: &Path, text: &str) {
+    fs::create_dir_all(file.parent().expect("a file is in a folder")).expect("a folder can be made");
+    fs::write(file, text).expect("a file of a release can be written");
+}
+
+/// Fails with everything that is broken.
+fn none_broken(broken: &[String]) {
+    assert!(broken.is_empty(), "broken, {} in all:\n{}", broken.len(), broken.join("\n"));
+}
+
+/// Files and links below a folder with their paths in it; no pipes.
+fn files(folder: &Path) -> BTreeMap<PathBuf, PathBuf> {
+    let (mut found, mut open) = (BTreeMap::new(), vec![folder.to_owned()]);
+    while let Some(at) = open.pop() {
+        for entry in fs::read_dir(&at).expect("a folder can be listed").flatten() {
+            let path = entry.path();
+            match entry.file_type() {
+                Ok(kind) if kind.is_dir() => open.push(path),
+                Ok(kind) if kind.is_file() || kind.is_symlink() => {
+                    found.insert(path.strip_prefix(folder).expect("below it").to_owned(), path);
+                }
+                _ => {}
+            }
+        }
+    }
+    found
+}

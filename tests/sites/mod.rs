@@ -1,0 +1,5 @@
+//! The example sites with their real programs. These tests need root and `make needs`.
+
+pub mod acs;
+pub mod acs_real;
+pub mod examples;

@@ -1,0 +1,212 @@
+//! People are told what they must know of a single host: by a program, by a mail server, by a webhook.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::mpsc::{Receiver, channel};
+use std::time::Duration;
+
+use crate::support::bed::{Bed, write_program};
+use crate::support::daemon::kill_the_daemon;
+
+/// Gives up at its second crash.
+const TREE: &str = "id = \"t\"\nintensity = 1\n[[child]]\nid = \"a\"\nbackoff = false\n\
+                    command = [\"sh\", \"-c\", \"while [ ! -e bad ]; do sleep 0.05; done; exit 7\"]\n";
+
+/// A server that passes on what it was sent; `talk` is its side of the conversation.
+fn server(talk: impl Fn(TcpStream) -> String + Send + 'static) -> (u16, Receiver<String>) {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+    let port = listener.local_addr().expect("it is bound").port();
+    let (sender, receiver) = channel();
+    std::thread::spawn(move || {
+        for stream in listener.incoming().flatten() {
+            // The test may have ended.
+            let _ = sender.send(talk(stream));
+        }
+    });
+    (port, receiver)
+}
+
+/// What a mail server says to a client that wants no more than RFC 5321.
+fn smtp(stream: TcpStream) -> String {
+    smtp_but(stream, |_| None)
+}
+
+/// The same, with another answer to some lines.
+fn smtp_but(mut stream: TcpStream, answer: impl Fn(&str) -> Option<&'static str>) -> String {
+    let mut reader = BufReader::new(stream.try_clone().expect("a copy"));
+    let mut say = |text: &str| drop(stream.write_all(format!("{text}\r\n").as_bytes()));
+    say("220 mail.test");
+    let (mut heard, mut line) = (String::new(), String::new());
+    while reader.read_line(&mut line).is_ok_and(|n| n > 0) {
+        let other = answer(line.trim_end());
+        match line.trim_end() {
+            _ if other.is_some() => say(other.unwrap_or_default()),
+            "DATA" => {
+                say("354 go on");
+                line.clear();
+                while reader.read_line(&mut line).is_ok_and(|n| n > 0) && line != ".\r\n" {
+                    heard += &std::mem::take(&mut line);
+                }
+                say("250 taken");
+            }
+            "QUIT" => {
+                say("221 bye");
+                break;
+            }
+            _ => say("250 well"),
+        }
+        heard += &std::mem::take(&mut line);
+    }
+    heard
+}
+
+fn http(mut stream: TcpStream) -> String {
+    let mut reader = BufReader::new(stream.try_clone().expect("a copy"));
+    let (mut length, mut line) = (0, String::new());
+    while reader.read_line(&mut line).is_ok_and(|n| n > 2) {
+        if let Some(value) = line.to_lowercase().strip_prefix("content-length:") {
+            length = value.trim().parse().unwrap_or(0);
+        }
+        line.clear();
+    }
+    let mut body = vec![0; length];
+    reader.read_exact(&mut body).expect("the body comes");
+    stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").expect("it listens");
+    String::from_utf8(body).expect("JSON is UTF-8")
+}
+
+fn heard(receiver: &Receiver<String>, what: &str) -> String {
+    receiver.recv_timeout(Duration::from_secs(60)).unwrap_or_else(|_| panic!("{what} was told nothing"))
+}
+
+#[test]
+fn a_tree_that_gives_up_is_told_before_woodward_ends() {
+    let (mail, mails) = server(smtp);
+    let (hook, hooks) = server(http);
+    let mut bed = Bed::new();
+    bed.settings(&format!(
+        "mail_to = \"Operators <ops@site.test>\"\nmail_from = \"Woodward <w@site.test>\"\nsmtp = \"smtp://127.0.0.1:{mail}\"\nwebhook = \"http://127.0.0.1:{hook}/x\"\nnode = \"gas01\"\n"
+    ));
+    bed.write("tree.toml", TREE);
+    bed.run(&["tree.toml"]);
+    bed.wait_until_up();
+    bed.write("bad", "");
+    let text = heard(&mails, "the mail server");
+    assert!(
+        text.contains("RCPT TO:<ops@site.test>") && text.contains("Subject: [woodward gas01] t gave up"),
+        "{text}"
+    );
+    assert!(text.contains("\r\nDo:   "), "{text}");
+    // A server need not add what only `sendmail` does.
+    let head =
+        ["MAIL FROM:<w@site.test>", "\nDate: ", "\nMessage-ID: <", "\nTo: Operators <ops@site.test>\r\n"];
+    head.iter().for_each(|words| assert!(text.contains(words), "{words:?} in {text}"));
+    let json: serde_json::Value = serde_json::from_str(&heard(&hooks, "the webhook")).expect("it is JSON");
+    assert_eq!((json["kind"].as_str(), json["path"].as_str()), (Some("tree_ended"), Some("t")), "{json}");
+    assert_eq!(bed.wait_for_the_end().code(), Some(1));
+}
+
+#[test]
+fn an_address_that_is_refused_keeps_a_message_from_no_other() {
+    let (mail, mails) = server(|stream| {
+        smtp_but(stream, |word| word.contains("<gone@site.test>").then_some("550 nobody of that name"))
+    });
+    let mut bed = Bed::new();
+    bed.settings(&format!(
+        "mail_to = \"gone@site.test, ops@site.test\"\nsmtp = \"smtp://127.0.0.1:{mail}\"\nnode = \"gas01\"\n"
+    ));
+    bed.write("tree.toml", TREE);
+    bed.run(&["tree.toml"]);
+    bed.wait_until_up();
+    bed.write("bad", "");
+    while !heard(&mails, "whoever is there").contains("t gave up") {}
+    assert_eq!(bed.wait_for_the_end().code(), Some(1));
+}
+
+#[test]
+fn who_has_a_message_does_not_get_it_again_with_those_who_were_to_wait() {
+    // Whoever has tried twice may come again.
+    let tries = AtomicUsize::new(0);
+    let (mail, mails) = server(move |stream| {
+        smtp_but(stream, |word| {
+            let is_early = || tries.fetch_add(1, Ordering::Relaxed) < 2;
+            (word == "RCPT TO:<grey@site.test>" && is_early()).then_some("450 greylisted, try again later")
+        })
+    });
+    let mut bed = Bed::new();
+    bed.settings(&format!(
+        "mail_to = [\"ops@site.test\", \"Grey <grey@site.test>\"]\nsmtp = \"smtp://127.0.0.1:{mail}\"\nnode = \"gas01\"\n"
+    ));
+    bed.write("tree.toml", TREE);
+    bed.run(&["tree.toml"]);
+    bed.wait_until_up();
+    bed.write("bad", "");
+    let mut taken = Vec::new();
+    while !taken.iter().any(|text: &String| text.contains("<grey@")) {
+        let text = heard(&mails, "the mail server");
+        taken.extend(text.contains("Subject: ").then_some(text));
+    }
+    assert_eq!(taken.iter().filter(|text| text.contains("<ops@site.test>\r\n")).count(), 1, "{taken:?}");
+    assert_eq!(bed.wait_for_the_end().code(), Some(1));
+}
+
+#[test]
+fn what_a_mail_server_has_not_taken_when_the_daemon_dies_the_next_one_sends() {
+    let is_open = Arc::new(AtomicBool::new(false));
+    let (mail, mails) = server({
+        let is_open = is_open.clone();
+        move |stream| {
+            smtp_but(stream, |word| {
+                let is_refused = word.starts_with("RCPT ") && !is_open.load(Ordering::Relaxed);
+                is_refused.then_some("450 greylisted, try again later")
+            })
+        }
+    });
+    let mut bed = Bed::new();
+    bed.settings(&format!(
+        "mail_to = \"ops@site.test\"\nsmtp = \"smtp://127.0.0.1:{mail}\"\nnode = \"gas01\"\n"
+    ));
+    bed.write(
+        "tree.toml",
+        &TREE.replace(
+            "backoff = false",
+            "backoff = false\nlimit = { intensity = 1, period = \"1m\", exhausted = \"park\" }",
+        ),
+    );
+    bed.run(&["tree.toml"]);
+    bed.wait_until_up();
+    bed.write("bad", "");
+    while !heard(&mails, "the mail server").contains("RCPT ") {}
+    kill_the_daemon(&bed);
+    is_open.store(true, Ordering::Relaxed);
+    while !heard(&mails, "the mail server").contains("t/a is parked") {}
+    bed.stop();
+}
+
+#[test]
+fn an_address_that_no_mail_server_takes_is_said_at_the_start() {
+    let (mail, _mails) = server(smtp);
+    let mut bed = Bed::new();
+    bed.settings(&format!("mail_to = \"ops\"\nsmtp = \"smtp://127.0.0.1:{mail}\"\n"));
+    bed.write("tree.toml", TREE);
+    bed.run(&["tree.toml"]);
+    assert_eq!(bed.wait_for_the_end().code(), Some(78));
+    assert!(bed.output().contains("cannot use smtp: ops: "), "{}", bed.output());
+}
+
+#[test]
+fn what_a_person_stops_is_no_news() {
+    let mut bed = Bed::new();
+    let sendmail = bed.path().join("sendmail");
+    write_program(&sendmail, &format!("#!/bin/sh\ncat > {}/mail\n", bed.path().display()));
+    bed.settings(&format!("mail_to = \"ops@site.test\"\nsendmail = \"{}\"\n", sendmail.display()));
+    bed.write("tree.toml", "id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n");
+    bed.run(&["tree.toml"]);
+    bed.wait_until_up();
+    bed.ask(&["stop", "t/a"]);
+    let told = bed.path().join("mail");
+    bed.ask(&["shutdown"]);
+    assert!(!told.exists(), "{}", bed.read("mail"));
+}

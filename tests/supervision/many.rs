@@ -1,0 +1,129 @@
+//! More services than the keeper starts at a time: each gets its turn, within the descriptors that there are.
+
+use std::os::unix::process::CommandExt;
+use std::process::{Child, Command, Stdio};
+
+use crate::support::bed::{Bed, kill};
+use crate::support::daemon::daemon_pid;
+
+/// So many services, as tables of this name.
+fn sleepers(table: &str, services: usize) -> String {
+    (0..services).map(|n| format!("[[{table}]]\nid = \"s{n}\"\ncommand = [\"sleep\", \"1000\"]\n")).collect()
+}
+
+/// So many services beside each other, with these keys each.
+fn tree(services: usize, keys: &str) -> String {
+    let children = sleepers("child", services);
+    format!(
+        "id = \"t\"\norder = \"dependencies\"\nintensity = 10000\n[defaults]\nshutdown = \"2m\"\n{keys}\n{children}"
+    )
+}
+
+/// It has so many descriptors, and cannot get more though it is root.
+fn with_descriptors(command: &mut Command, most: u64) -> &mut Command {
+    const CAP_SYS_RESOURCE: libc::c_ulong = 24;
+    let limit = move || {
+        // SAFETY: plain calls. Who may not drop the capability does not have it.
+        unsafe {
+            libc::prctl(libc::PR_CAPBSET_DROP, CAP_SYS_RESOURCE, 0, 0, 0);
+            libc::setrlimit(libc::RLIMIT_NOFILE, &libc::rlimit { rlim_cur: most, rlim_max: most });
+        }
+        Ok(())
+    };
+    // SAFETY: it makes system calls and nothing else.
+    unsafe { command.pre_exec(limit) }
+}
+
+#[test]
+fn services_and_their_commands_that_all_start_at_once_need_no_more_descriptors_than_when_they_run() {
+    const SERVICES: usize = 1100;
+    let mut bed = Bed::new();
+    let log = bed.path().join("ran");
+    let note = |what: &str| format!("[\"sh\", \"-c\", \"echo {what} >> {}\"]", log.display());
+    let keys = format!(
+        "output = \"null\"\nbefore_start = [{}]\nstop = {{ command = {} }}\nafter_stop = [{}]",
+        note("before"),
+        note("stop"),
+        note("after")
+    );
+    let file = bed.write("tree.toml", &tree(SERVICES, &keys));
+    bed.run_with(&[file], |command| with_descriptors(command, 2048));
+    bed.wait_until_up();
+    bed.ask(&["shutdown"]);
+    assert!(bed.wait_for_the_end().success());
+    let (ran, output) = (bed.read("ran"), bed.output());
+    let counts = ["before", "stop", "after"].map(|what| ran.lines().filter(|line| *line == what).count());
+    assert_eq!(counts, [SERVICES; 3]);
+    let wrong = output.lines().find(|line| line.contains("failed") || line.contains("descriptors"));
+    assert_eq!(wrong, None);
+}
+
+/// So many services below `t/many` have run once and are stopped, and so is the keeper: it takes no orders until SIGCONT.
+fn stopped_for_a_start(services: usize) -> Bed {
+    let head = "id = \"t\"\n[[child]]\nid = \"many\"\norder = \"dependencies\"\n";
+    let bed = Bed::up(&(head.to_owned() + &sleepers("child.child", services)));
+    bed.ask(&["stop", "t/many"]);
+    kill(bed.daemon(), libc::SIGSTOP);
+    bed
+}
+
+/// A verb for `t/many` that is not waited for.
+fn ask(bed: &Bed, verb: &str) -> Child {
+    bed.command()
+        .args([verb, "t/many"])
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()
+        .expect("a client")
+}
+
+fn starting(bed: &Bed) -> usize {
+    bed.status().iter().filter(|row| row["state"] == "starting").count()
+}
+
+#[test]
+fn who_waits_for_its_turn_and_is_stopped_never_starts() {
+    const SERVICES: usize = 400;
+    let bed = stopped_for_a_start(SERVICES);
+    let mut start = ask(&bed, "start");
+    bed.wait("all to be starting", |bed| starting(bed) > SERVICES);
+    let mut stop = ask(&bed, "stop");
+    bed.wait("the stop to be heard", |bed| starting(bed) < SERVICES);
+    kill(bed.daemon(), libc::SIGCONT);
+    assert!(stop.wait().expect("it ends").success());
+    start.wait().expect("it ends");
+    let started = bed.ask(&["events", "t/many"]).matches("started, pid").count();
+    assert!((SERVICES..SERVICES * 3 / 2).contains(&started), "{started} starts, the first ones among them");
+    bed.stop();
+}
+
+#[test]
+fn who_waits_for_its_turn_when_the_daemon_dies_is_started_by_the_next_one_and_has_not_crashed() {
+    const SERVICES: usize = 400;
+    let bed = stopped_for_a_start(SERVICES);
+    let mut start = ask(&bed, "start");
+    bed.wait("all to be starting", |bed| starting(bed) > SERVICES);
+    kill(daemon_pid(&bed).expect("a daemon"), libc::SIGKILL);
+    kill(bed.daemon(), libc::SIGCONT);
+    start.wait().expect("it ends");
+    bed.wait_until_up();
+    let facts = bed.ask(&["events", "t/many"]);
+    assert_eq!(facts.lines().find(|fact| fact.contains("restart") || fact.contains("failed")), None);
+    let rows = bed.status();
+    assert_eq!(rows.iter().filter(|row| row["pid"].is_number()).count(), SERVICES);
+    bed.stop();
+}
+
+#[test]
+fn trees_that_need_more_descriptors_than_there_are_are_told_beforehand() {
+    let bed = Bed::new();
+    let file = bed.write("tree.toml", &tree(400, ""));
+    let check = |most| {
+        let output = with_descriptors(bed.command().arg("check").arg(&file), most).output().expect("it runs");
+        assert!(output.status.success(), "a warning at most");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    };
+    let said = check(1024);
+    assert!(said.contains("1024 descriptors") && said.contains("ulimit -Hn 3000"), "{said}");
+    assert!(!check(3000).contains("descriptors"));
+}

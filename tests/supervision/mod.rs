@@ -1,0 +1,15 @@
+//! Starting, stopping and restarting real processes. These tests need only sh and Python.
+
+mod alerts;
+mod apply;
+mod availability;
+mod bad_input;
+mod chaos;
+mod health;
+mod many;
+mod notify;
+mod readiness;
+mod services;
+mod sockets;
+mod stopping;
+mod subtree;

@@ -1,0 +1,234 @@
+//! sd_notify(3) between real services and woodward: who is heard, and what comes of each line.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
+
+use serde_json::Value;
+
+use crate::support::bed::{Bed, kill, lives};
+use crate::support::daemon::kill_the_daemon;
+
+/// Python text of a service that can `say` something, with descriptors or without, and wait for a file.
+const SERVICE: &str = "\
+import os, signal, socket, sys, time
+a = os.environ['NOTIFY_SOCKET']
+s = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+s.connect('\\0' + a[1:] if a[0] == '@' else a)
+def say(text, fds=[]): socket.send_fds(s, [text.encode()], fds)
+def wait(name):
+    while not os.path.exists(name): time.sleep(0.01)
+";
+
+/// A child that runs this after [`SERVICE`], by a program that every user may execute.
+fn child(id: &str, text: &str, keys: &str) -> String {
+    format!(
+        "[[child]]\nid = {id:?}\ncommand = [\"/usr/bin/python3\", \"-c\", {:?}]\n{keys}\n",
+        format!("{SERVICE}{text}")
+    )
+}
+
+fn facts(bed: &Bed, path: &str, kind: &str) -> usize {
+    let output = bed.client(&["events", "--json", path]);
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    let all = text.lines().map(|line| serde_json::from_str::<Value>(line).expect("a fact a line"));
+    all.filter(|fact| fact["kind"] == kind).count()
+}
+
+#[test]
+fn whoever_a_service_is_or_becomes_it_is_heard() {
+    let ready = "ready = { notify = true }";
+    let mut tree = "id = \"t\"\n".to_owned();
+    tree += &child("plain", "say('READY=1')\ntime.sleep(1000)", ready);
+    tree += &child("private", "say('READY=1')\ntime.sleep(1000)", &format!("private_tmp = true\n{ready}"));
+    // SAFETY: plain call.
+    if unsafe { libc::geteuid() } == 0 {
+        let other = format!("user = \"nobody\"\nworking_directory = \"/\"\n{ready}");
+        tree += &child("other", "say('READY=1')\ntime.sleep(1000)", &other);
+        tree +=
+            &child("strict", "say('READY=1')\ntime.sleep(1000)", &format!("harden = \"strict\"\n{other}"));
+        // As daemons do that open their port as root: what it connects to, it finds as somebody else.
+        let became = "os.setgid(65534); os.setuid(65534)\nt = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)\n\
+                      t.sendto(b'READY=1', '\\0' + a[1:] if a[0] == '@' else a)\ntime.sleep(1000)";
+        tree += &child("becomes", became, ready);
+    }
+    Bed::up(&tree).stop();
+}
+
+#[test]
+fn services_are_heard_by_the_names_they_know_though_somebody_has_removed_them() {
+    let text = "def again(text):\n    t = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)\n    \
+                try: t.sendto(text.encode(), '\\0' + a[1:] if a[0] == '@' else a)\n    except OSError: pass\n    \
+                t.close()\nsay('READY=1')\n\
+                while True: again('STATUS=' + open(sys.argv[1]).read()); time.sleep(0.05)";
+    let mut bed = Bed::new();
+    let word = bed.write("word", "one");
+    let service = |id: &str, keys: &str| {
+        let child = child(id, text, &format!("ready = {{ notify = true }}\n{keys}"));
+        child.replacen("\"]\n", &format!("\", {word:?}]\n"), 1)
+    };
+    let mut tree = format!("id = \"t\"\n{}", service("plain", ""));
+    let mut paths = vec!["t/plain"];
+    // SAFETY: plain call.
+    if unsafe { libc::geteuid() } == 0 {
+        tree += &service("other", "user = \"nobody\"\nworking_directory = \"/\"");
+        paths.push("t/other");
+    }
+    // Everybody may enter: then they know a name beside the run state.
+    fs::create_dir(bed.path().join("state")).expect("a directory");
+    for open in [bed.path().join("state"), bed.path().to_owned()] {
+        fs::set_permissions(open, Permissions::from_mode(0o755)).expect("it is ours");
+    }
+    let file = bed.write("tree.toml", &tree);
+    bed.run(&[file.as_os_str()]);
+    bed.wait_until_up();
+    let before: Vec<_> = paths.iter().map(|path| bed.pid(path)).collect();
+    for removed in ["state/t/run", "state", "state/t/run/notify", "state"] {
+        let path = bed.path().join(removed);
+        let remove = || if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
+        bed.wait("it to be removed", |_| remove().is_ok());
+        bed.write("word", removed);
+        for path in &paths {
+            bed.wait("what it says", |bed| bed.row(path)["status_text"] == removed);
+        }
+    }
+    assert_eq!(paths.iter().map(|path| bed.pid(path)).collect::<Vec<_>>(), before);
+    bed.stop();
+}
+
+#[test]
+fn descriptors_cost_no_line_and_are_closed() {
+    let text = "r, w = os.pipe()\nsay('FDSTORE=1\\nFDNAME=x\\nREADY=1', [w, w, w])\nos.close(w)\n\
+                os.read(r, 1)\nsay('STATUS=closed')\ntime.sleep(1000)";
+    let bed = Bed::up(&format!("id = \"t\"\n{}", child("s", text, "ready = { notify = true }")));
+    bed.wait("the last copy to be closed", |bed| bed.row("t/s")["status_text"] == "closed");
+    bed.stop();
+}
+
+#[test]
+fn who_asks_for_more_time_has_it_and_ends_in_its_own() {
+    let text = "signal.signal(signal.SIGTERM, lambda *_: sys.exit(stop()))\n\
+                def stop():\n    say('EXTEND_TIMEOUT_USEC=60000000'); open('asked', 'w').close()\n    \
+                time.sleep(3.3); open('written', 'w').close()\n\
+                say('EXTEND_TIMEOUT_USEC=60000000')\ntime.sleep(3.3)\nsay('READY=1')\n\
+                while True: time.sleep(1000)";
+    let keys = "ready = { notify = true, within = \"3s\" }\nshutdown = \"3s\"";
+    // A service that has not even asked when its time is over is tried again: on a busy machine more than once.
+    let bed = Bed::up(&format!("id = \"t\"\nintensity = 1000\n{}backoff = false\n", child("s", text, keys)));
+    for _ in 0..5 {
+        bed.ask(&["stop", "t/s"]);
+        if bed.path().join("asked").exists() {
+            break;
+        }
+        // The same for its end.
+        bed.client(&["start", "t/s"]);
+        bed.wait_until_up();
+    }
+    assert!(bed.path().join("written").exists(), "it was killed before it had written everything");
+    bed.stop();
+}
+
+#[test]
+fn a_service_that_replaces_itself_goes_on_and_ends_as_the_one_that_follows() {
+    // The first process ends as soon as the second has spoken for both.
+    let text = "if os.fork() == 0:\n    say(f'MAINPID={os.getpid()}\\nREADY=1'); open('next', 'w').close()\n    \
+                time.sleep(1000)\nwait('next'); os.remove('next')\nsys.exit(3)";
+    let bed = Bed::up(&format!("id = \"t\"\n{}", child("s", text, "ready = { notify = true }")));
+    bed.wait("the first process to be gone", |bed| facts(bed, "t/s", "main_process") == 1);
+    let (second, generation) = (bed.pid("t/s"), bed.generation("t/s"));
+    kill_the_daemon(&bed);
+    assert_eq!((bed.pid("t/s"), bed.generation("t/s")), (second, generation), "the next daemon finds it");
+    kill(second, libc::SIGKILL);
+    bed.wait("its restart", |bed| bed.row("t/s")["restarts"] == 1);
+    assert!(!lives(second));
+    bed.stop();
+}
+
+#[test]
+fn what_a_service_says_of_itself_is_shown_until_it_is_over_and_outlives_the_daemon() {
+    let text = "say('READY=1\\nWATCHDOG_USEC=0\\nSTATUS=serving')\nwait('reload')\nsay('RELOADING=1')\n\
+                wait('reloaded')\nsay('READY=1')\ntime.sleep(1000)";
+    let keys = "ready = { notify = true }\nhealth = { watchdog = \"1s\" }";
+    let bed = Bed::up(&format!("id = \"t\"\n{}", child("s", text, keys)));
+    let shows = |text: &'static str| move |bed: &Bed| bed.row("t/s")["status_text"] == text;
+    bed.wait("its status", shows("serving"));
+    bed.write("reload", "");
+    bed.wait("its reload", shows("reloading: serving"));
+    kill_the_daemon(&bed);
+    bed.wait("its reload again", shows("reloading: serving"));
+    assert!(bed.row("t/s")["health"].is_null(), "it has turned its watchdog off");
+    bed.write("reloaded", "");
+    bed.wait("the end of its reload", shows("serving"));
+    bed.stop();
+}
+
+#[test]
+fn who_says_that_it_hangs_is_restarted_without_a_watchdog_in_the_tree() {
+    let text = "say('READY=1')\nwait('hang')\nos.remove('hang')\nsay('WATCHDOG=trigger')\ntime.sleep(1000)";
+    let bed = Bed::up(&format!("id = \"t\"\n{}", child("s", text, "ready = { notify = true }")));
+    bed.write("hang", "");
+    bed.wait("its restart", |bed| bed.row("t/s")["restarts"] == 1);
+    assert_eq!(facts(&bed, "t/s", "sick"), 1);
+    bed.stop();
+}
+
+#[test]
+fn why_a_service_fails_is_told_in_its_own_words() {
+    let text = "say('READY=1')\nwait('fail')\nsay('ERRNO=28')\nsys.exit(1)";
+    let bed = Bed::up(&format!(
+        "id = \"t\"\n{}",
+        child("s", text, "ready = { notify = true }\nrestart = \"temporary\"")
+    ));
+    bed.write("fail", "");
+    bed.wait("its end", |bed| facts(bed, "t/s", "ended") == 1);
+    let why = bed.ask(&["why", "t/s"]);
+    assert!(why.contains("No space left on device"), "{why}");
+    bed.stop();
+}
+
+/// Says why it fails and has ended, before anybody can have looked at it.
+const QUICK: &str = r#"
+#include <stddef.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/socket.h>
+#include <sys/un.h>
+#include <unistd.h>
+int main(void) {
+  struct sockaddr_un to = {.sun_family = AF_UNIX};
+  const char *name = getenv("NOTIFY_SOCKET");
+  size_t length = offsetof(struct sockaddr_un, sun_path) + strlen(name);
+  strncpy(to.sun_path, name, sizeof to.sun_path - 1);
+  if (name[0] == '@') to.sun_path[0] = 0;
+  sendto(socket(AF_UNIX, SOCK_DGRAM, 0), "ERRNO=28", 8, 0, (struct sockaddr *)&to, length);
+  _exit(1);
+}
+"#;
+
+#[test]
+fn the_words_of_a_service_that_ends_at_once_are_heard() {
+    let mut bed = Bed::new();
+    let source = bed.write("quick.c", QUICK);
+    let quick = bed.path().join("quick");
+    let built = Command::new("cc").arg("-o").arg(&quick).arg(source).status().expect("cc is there");
+    assert!(built.success());
+    let child = |n| {
+        format!(
+            "[[child]]\nid = \"s{n}\"\ncommand = {quick:?}\nrestart = \"temporary\"\nready = {{ notify = true }}\n"
+        )
+    };
+    let tree = (0..50).map(child).collect::<String>();
+    let file = bed.write("tree.toml", &format!("id = \"t\"\n{tree}"));
+    bed.run(&[file]);
+    let ends = |bed: &Bed| {
+        let output = bed.client(&["events", "--json"]);
+        let text = String::from_utf8_lossy(&output.stdout).into_owned();
+        let ends = text.lines().filter(|line| line.contains("\"kind\":\"ended\"")).map(str::to_owned);
+        ends.collect::<Vec<String>>()
+    };
+    bed.wait("all to have ended", |bed| ends(bed).len() == 50);
+    let ends = ends(&bed);
+    let silent = ends.iter().filter(|line| !line.contains("No space left on device"));
+    assert_eq!(silent.count(), 0, "{ends:#?}");
+    bed.stop();
+}

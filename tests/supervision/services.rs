@@ -1,0 +1,364 @@
+//! Services under the rules of the tree: who starts and stops in which order, who restarts with whom, what runs around a
+//! service.
+
+use std::os::unix::process::CommandExt;
+
+use crate::support::bed::{Bed, kill, lives};
+
+/// A service that notes its start and its stop in the file `log` and is ready when it has. It has time for that.
+fn noting(id: &str) -> String {
+    let script = format!(
+        "trap 'echo -{id} >> log; exit 0' TERM; echo +{id} >> log; touch {id}.up; while :; do sleep 1000 & wait; done"
+    );
+    format!(
+        "[[child]]\nid = {id:?}\ncommand = [\"sh\", \"-c\", {script:?}]\nready = {{ file = \"{id}.up\" }}\n\
+         shutdown = \"30s\"\nbackoff = {{ immediate = 1000 }}\n"
+    )
+}
+
+fn tree(root: &str, ids: &[&str]) -> String {
+    ids.iter().fold(format!("id = \"t\"\n{root}\n"), |text, id| text + &noting(id))
+}
+
+fn lines(bed: &Bed) -> Vec<String> {
+    bed.read("log").lines().map(str::to_owned).collect()
+}
+
+#[test]
+fn children_start_in_list_order_and_stop_in_reverse() {
+    let bed = Bed::up(&tree("", &["a", "b", "c"]));
+    assert_eq!(lines(&bed), ["+a", "+b", "+c"]);
+    bed.ask(&["stop", "t/b"]);
+    assert_eq!(lines(&bed), ["+a", "+b", "+c", "-b"]);
+    bed.ask(&["start", "t/b"]);
+    bed.ask(&["restart", "t/a"]);
+    assert_eq!(lines(&bed)[4..], ["+b", "-a", "+a"]);
+    kill(bed.daemon(), libc::SIGTERM);
+    bed.wait("the end", |bed| lines(bed).len() == 10);
+    assert_eq!(lines(&bed)[7..], ["-c", "-b", "-a"]);
+    bed.stop();
+}
+
+#[test]
+fn a_crash_restarts_those_the_strategy_names() {
+    fn check(strategy: &str, expected: &[&str]) {
+        let bed = Bed::up(&tree(&format!("strategy = {strategy:?}"), &["a", "b", "c"]));
+        let paths = ["t/a", "t/b", "t/c"];
+        let before = paths.map(|path| (bed.pid(path), bed.generation(path)));
+        kill(before[1].0, libc::SIGKILL);
+        bed.wait("the restart", |bed| bed.row("t/b")["restarts"] == 1);
+        bed.wait_until_up();
+        let restarted: Vec<&str> = (0..3)
+            .filter(|&n| {
+                let now = (bed.pid(paths[n]), bed.generation(paths[n]));
+                assert_eq!(now.0 != before[n].0, now.1 > before[n].1);
+                now != before[n]
+            })
+            .map(|n| paths[n])
+            .collect();
+        assert_eq!(restarted, expected, "{strategy}");
+        assert_eq!(bed.row("t/b")["reason"], "killed by SIGKILL");
+        bed.stop();
+    }
+    check("one_for_one", &["t/b"]);
+    check("rest_for_one", &["t/b", "t/c"]);
+    check("one_for_all", &["t/a", "t/b", "t/c"]);
+}
+
+#[test]
+fn a_transient_service_that_ends_well_stays_down() {
+    let text = "id = \"t\"\n[[child]]\nid = \"s\"\nrestart = \"transient\"\ncommand = [\"sh\", \"-c\", \"exit 0\"]\n";
+    let bed = Bed::started(text);
+    bed.wait("its end", |bed| bed.state("t/s") == "stopped");
+    assert_eq!(
+        (bed.row("t/s")["restarts"].as_u64(), bed.row("t/s")["exit"].as_str()),
+        (Some(0), Some("exit 0"))
+    );
+    bed.stop();
+}
+
+#[test]
+fn a_root_that_gives_up_ends_the_daemon_with_1() {
+    let text = "id = \"t\"\nintensity = 2\n[[child]]\nid = \"s\"\ncommand = [\"false\"]\nbackoff = { immediate = 9 }\n";
+    let mut bed = Bed::new();
+    let file = bed.write("tree.toml", text);
+    bed.run(&[file]);
+    assert_eq!(bed.wait_for_the_end().code(), Some(1), "{}", bed.output());
+}
+
+#[test]
+fn a_second_start_uses_the_command_for_restarts() {
+    let text = "id = \"t\"\n[[child]]\nid = \"s\"\ncommand = [\"sh\", \"-c\", \"echo cold >> log; exec sleep 1000\"]\n\
+                command_on_restart = [\"sh\", \"-c\", \"echo recovery >> log; exec sleep 1000\"]\nbackoff = { immediate = 9 }\n";
+    let bed = Bed::up(text);
+    bed.wait("the first", |bed| lines(bed) == ["cold"]);
+    kill(bed.pid("t/s"), libc::SIGKILL);
+    bed.wait("the second", |bed| lines(bed) == ["cold", "recovery"]);
+    bed.stop();
+}
+
+#[test]
+fn a_oneshot_is_done_when_it_ended_well_and_the_next_one_waits_for_it() {
+    let text = "id = \"t\"\n[[child]]\nid = \"prepare\"\nkind = \"oneshot\"\ncommand = [\"sh\", \"-c\", \"while [ ! -e go ]; do sleep 0.01; done; echo prepared >> log\"]\n";
+    let bed = Bed::started(&(text.to_owned() + &noting("s")));
+    bed.wait("the oneshot to run", |bed| bed.row("t/prepare")["pid"].is_number());
+    assert_eq!(bed.state("t/s"), "waiting");
+    bed.write("go", "");
+    bed.wait_until_up();
+    assert_eq!(bed.state("t/prepare"), "done");
+    assert_eq!(lines(&bed), ["prepared", "+s"]);
+    bed.stop();
+}
+
+#[test]
+fn a_oneshot_that_fails_is_tried_again() {
+    let script = "echo try >> log; [ $(wc -l < log) -ge 3 ]";
+    let text = format!(
+        "id = \"t\"\n[[child]]\nid = \"s\"\nkind = \"oneshot\"\ncommand = [\"sh\", \"-c\", {script:?}]\nbackoff = {{ immediate = 9 }}\n"
+    );
+    let bed = Bed::up(&text);
+    assert_eq!((lines(&bed).len(), bed.state("t/s")), (3, "done".to_owned()));
+    bed.stop();
+}
+
+#[test]
+fn hooks_run_around_the_service_and_learn_how_it_ended() {
+    let hook = |text: &str| format!("[\"sh\", \"-c\", {:?}]", format!("echo {text} >> log"));
+    let text = format!(
+        "id = \"t\"\n{}before_start = [{}, {}]\nafter_ready = {}\nafter_stop = {}\n",
+        noting("s"),
+        hook("before 1 $WOODWARD_PATH"),
+        hook("before 2"),
+        hook("ready"),
+        hook("after $SERVICE_RESULT $EXIT_CODE $EXIT_STATUS"),
+    );
+    let bed = Bed::up(&text);
+    assert_eq!(lines(&bed), ["before 1 t/s", "before 2", "+s", "ready"]);
+    kill(bed.pid("t/s"), libc::SIGKILL);
+    bed.wait("the restart", |bed| lines(bed).len() == 9);
+    assert_eq!(lines(&bed)[4..6], ["after signal killed KILL", "before 1 t/s"]);
+    bed.wait_until_up();
+    bed.ask(&["stop", "t/s"]);
+    assert_eq!(lines(&bed)[9..], ["-s", "after success exited 0"]);
+    bed.stop();
+}
+
+#[test]
+fn a_failing_hook_is_a_failed_start_and_leaves_nothing_running() {
+    fn check(hook: &str, reason: &str) {
+        let text = format!(
+            "id = \"t\"\nintensity = 1000\n[[child]]\nid = \"s\"\ncommand = [\"sleep\", \"1000\"]\n{hook}\nbackoff = {{ immediate = 0, first = \"1h\", max = \"1h\" }}\n"
+        );
+        let bed = Bed::started(&text);
+        bed.wait("the back-off", |bed| bed.state("t/s") == "backoff");
+        let row = bed.row("t/s");
+        assert!(row["reason"].as_str().is_some_and(|text| text.contains(reason)), "{row}");
+        bed.wait("nothing to run", |bed| !bed.leftovers().iter().any(|line| line.contains("sleep")));
+        bed.stop();
+    }
+    check("before_start = [\"sh\", \"-c\", \"setsid sleep 1000 & exit 3\"]", "before_start sh: exit 3");
+    check("after_ready = [\"sh\", \"-c\", \"exit 4\"]", "after_ready sh: exit 4");
+    check("before_start = [\"/no/such/hook\"]", "/no/such/hook: not found");
+}
+
+#[test]
+fn a_service_gets_its_path_and_generation_and_no_other_variable_of_woodwards() {
+    let text = "id = \"t\"\n[[child]]\nid = \"s\"\npass_environment = false\nenvironment = { A = \"1\" }\n\
+                command = [\"/bin/sh\", \"-c\", \"cat /proc/$$/environ | tr '\\\\0' '\\\\n' | sort > env; exec sleep 1000\"]\nready = { file = \"env\", contains = \"WOODWARD_PATH\" }\n";
+    let bed = Bed::up(text);
+    let environment = bed.read("env");
+    let names: Vec<&str> = environment.lines().filter_map(|line| line.split('=').next()).collect();
+    assert_eq!(names, ["A", "WOODWARD_GENERATION", "WOODWARD_PATH"], "{environment}");
+    assert!(environment.contains("WOODWARD_PATH=t/s\n"));
+    let pid = bed.pid("t/s");
+    bed.stop();
+    assert!(!lives(pid));
+}
+
+#[test]
+fn whoever_started_woodward_is_told_when_all_is_up_and_when_it_stops() {
+    let bed = Bed::new();
+    let file = bed.write("tree.toml", &tree("", &["a", "b"]));
+    let address = bed.path().join("notify");
+    let manager = std::os::unix::net::UnixDatagram::bind(&address).expect("a socket can be bound");
+    manager.set_read_timeout(Some(std::time::Duration::from_secs(60))).expect("a time can be set");
+    let mut woodward = bed.command();
+    woodward.env("NOTIFY_SOCKET", &address).arg("run").arg(file).arg("--socket").arg(bed.socket());
+    let mut woodward =
+        woodward.arg("--state").arg(bed.path().join("state")).spawn().expect("the program can be started");
+    // How many are up may be told before or after all are.
+    let mut all = String::new();
+    let mut heard = |wanted: &str| {
+        let mut buffer = [0; 4096];
+        while !all.lines().any(|line| line == wanted) {
+            let n = manager.recv(&mut buffer).unwrap_or_else(|e| panic!("{wanted} was never heard: {e}"));
+            all += &String::from_utf8_lossy(&buffer[..n]);
+            all.push('\n');
+        }
+    };
+    heard("READY=1");
+    assert_eq!(lines(&bed), ["+a", "+b"]);
+    heard("STATUS=2 of 2 up");
+    kill(woodward.id().cast_signed(), libc::SIGTERM);
+    heard("STOPPING=1");
+    assert!(woodward.wait().expect("our own child can be waited for").success());
+    assert_eq!(lines(&bed)[2..], ["-b", "-a"]);
+}
+
+#[test]
+fn standard_error_is_known_as_such_where_the_tree_keeps_it_separate() {
+    let bed = Bed::up(
+        "id = \"t\"\n[[child]]\nid = \"a\"\nstderr = \"separate\"\n\
+         command = [\"sh\", \"-c\", \"echo out; echo err >&2; exec sleep 1000\"]\n",
+    );
+    bed.wait("both lines", |bed| bed.ask(&["logs"]).lines().count() == 2);
+    let lines = bed.ask(&["logs", "--json", "a"]);
+    let lines = lines.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).expect("JSON"));
+    let mut known: Vec<String> = lines.map(|line| format!("{} {}", line["stream"], line["text"])).collect();
+    known.sort();
+    assert_eq!(known, ["\"stderr\" \"err\"", "\"stdout\" \"out\""]);
+    assert!(bed.ask(&["logs", "a"]).contains(" stderr: err\n"));
+    assert_eq!(bed.ask(&["logs", "--grep", "^ERR", "a"]).lines().count(), 0);
+    assert_eq!(bed.ask(&["logs", "--grep", "^o", "--since", "1h", "a"]).lines().count(), 1);
+    assert_eq!(bed.ask(&["logs", "--until", "1h", "a"]), "");
+    bed.stop();
+}
+
+#[test]
+fn a_low_soft_limit_of_descriptors_is_the_services_and_not_woodwards() {
+    const SERVICES: usize = 40;
+    let child = |n| {
+        format!("[[child]]\nid = \"s{n}\"\ncommand = [\"sh\", \"-c\", \"ulimit -Sn; exec sleep 1000\"]\n")
+    };
+    let mut bed = Bed::new();
+    let tree = format!("id = \"t\"\n{}", (0..SERVICES).map(child).collect::<String>());
+    let file = bed.write("tree.toml", &tree);
+    bed.run_with(&[file], |command| {
+        // SAFETY: one system call between fork and exec.
+        unsafe {
+            command.pre_exec(|| {
+                let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+                libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit);
+                limit.rlim_cur = 64;
+                libc::setrlimit(libc::RLIMIT_NOFILE, &limit);
+                Ok(())
+            })
+        }
+    });
+    bed.wait_until_up();
+    for n in [0, SERVICES - 1] {
+        let path = format!("t/s{n}");
+        bed.wait("its line", |bed| bed.ask(&["logs", "-n", "1", &path]).trim_end().ends_with(" 64"));
+    }
+    assert!(!bed.output().contains("Too many open files"), "{}", bed.output());
+    bed.stop();
+}
+
+#[test]
+fn where_there_are_too_few_descriptors_starts_fail_and_the_daemon_lives() {
+    let child = |n| format!("[[child]]\nid = \"s{n}\"\ncommand = [\"sleep\", \"1000\"]\n");
+    let mut bed = Bed::new();
+    let tree = format!("id = \"t\"\nintensity = 100000\n{}", (0..150).map(child).collect::<String>());
+    let file = bed.write("tree.toml", &tree);
+    bed.run_with(&[file], |command| {
+        // SAFETY: one system call between fork and exec.
+        unsafe {
+            command.pre_exec(|| {
+                let limit = libc::rlimit { rlim_cur: 300, rlim_max: 300 };
+                libc::setrlimit(libc::RLIMIT_NOFILE, &limit);
+                Ok(())
+            })
+        }
+    });
+    // Who may raise the hard limit has enough.
+    bed.wait("all to have been tried", |bed| {
+        let tried = |row: &serde_json::Value| row["state"] != "waiting" && row["state"] != "starting";
+        bed.client(&["status", "--json"]).status.success() && bed.status().iter().skip(1).all(tried)
+    });
+    assert!(!bed.output().contains("nonsense"), "{}", bed.output());
+    bed.stop();
+}
+
+/// What a process finds in its environment, byte for byte. While a program is being executed nobody can read that yet.
+fn environment(bed: &Bed, path: &str) -> Vec<Vec<u8>> {
+    let file = format!("/proc/{}/environ", bed.pid(path));
+    let read = || -> Vec<Vec<u8>> {
+        let bytes = std::fs::read(&file).expect("its environment can be read");
+        bytes.split(|byte| *byte == 0).map(<[u8]>::to_vec).collect()
+    };
+    let own = format!("WOODWARD_PATH={path}").into_bytes();
+    bed.wait("its environment", |_| read().contains(&own));
+    read()
+}
+
+#[test]
+fn a_service_finds_the_environment_of_its_user() {
+    let child = |id: &str, more: &str| format!("[[child]]\nid = {id:?}\ncommand = \"sleep 1000\"\n{more}\n");
+    let text = [
+        "id = \"t\"\n".to_owned(),
+        child("named", "user = \"nobody\""),
+        child("numbered", "user = 3999999"),
+        child("told", "user = \"nobody\"\nenvironment = { HOME = \"/srv\", USER = \"web\" }"),
+        child("own", ""),
+    ]
+    .concat();
+    let bed = Bed::up_with(&text, "HOME", "/of/woodward");
+    let home =
+        nix::unistd::User::from_name("nobody").expect("users can be read").expect("there is nobody").dir;
+    let home = format!("HOME={}", home.display());
+    for (path, expected) in [
+        ("t/named", [home.as_str(), "USER=nobody", "LOGNAME=nobody"]),
+        ("t/numbered", ["HOME=/", "USER=3999999", "LOGNAME=3999999"]),
+        ("t/told", ["HOME=/srv", "USER=web", "LOGNAME=nobody"]),
+        ("t/own", ["HOME=/of/woodward"; 3]),
+    ] {
+        let found = environment(&bed, path);
+        for variable in expected {
+            assert!(found.iter().any(|found| found == variable.as_bytes()), "{path}: {variable}");
+        }
+        assert_eq!(found.iter().filter(|found| found.starts_with(b"HOME=")).count(), 1, "{path}");
+    }
+    bed.stop();
+}
+
+#[test]
+fn a_value_that_is_not_utf8_arrives_byte_for_byte() {
+    let mut bed = Bed::new();
+    std::fs::write(bed.path().join("latin1.env"), b"PASSWORD=gr\xfcn\nB='\xe4'\n")
+        .expect("a file can be written");
+    let text = "id = \"t\"\nenvironment_file = \"latin1.env\"\n[[child]]\nid = \"a\"\ncommand = [\"sleep\", \"1000\"]\n";
+    let tree = bed.write("t.toml", text);
+    bed.run(&[tree]);
+    bed.wait_until_up();
+    let found = environment(&bed, "t/a");
+    for expected in [&b"PASSWORD=gr\xfcn"[..], b"B=\xe4"] {
+        assert!(found.iter().any(|found| found == expected), "{expected:?}");
+    }
+    bed.stop();
+}
+
+#[test]
+fn why_a_person_restarted_something_is_said_wherever_one_looks() {
+    let bed = Bed::up("id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n");
+    bed.ask(&["restart", "a", "-m", "new disk"]);
+    for view in [&["events"][..], &["why", "a"], &["status", "a"]] {
+        let text = bed.ask(view);
+        assert!(text.contains(": \"new disk\""), "{view:?}: {text}");
+    }
+    bed.stop();
+}
+
+#[test]
+fn what_a_service_said_before_it_failed_at_once_is_in_the_answer() {
+    let tree = "id = \"t\"\n[[child]]\nid = \"a\"\nautostart = false\nready = { tcp = \"127.0.0.1:1\" }\n\
+                command = [\"sh\", \"-c\", \"echo one; printf 'no such disk' >&2; exit 3\"]\n\
+                limit = { intensity = 0, period = \"1m\", exhausted = \"park\" }\n";
+    let bed = Bed::started(tree);
+    for _ in 0..10 {
+        let out = bed.client(&["start", "a"]);
+        let said = [out.stdout, out.stderr].concat();
+        let said = String::from_utf8_lossy(&said);
+        assert!(said.contains("| no such disk"), "{said}");
+    }
+    bed.stop();
+}

@@ -1,0 +1,449 @@
+//! A running woodward in a directory of its own, with what a test needs to look at it. Every wait has a bound and says
+//! what it waited for; nothing outlives the bed.
+
+use crate::support::wait;
+use std::ffi::OsStr;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Output, Stdio};
+use std::sync::atomic::{AtomicI32, AtomicU16, AtomicU32, Ordering};
+use std::thread::sleep;
+use std::time::Duration;
+
+use serde_json::Value;
+
+/// The environment variable that every process of a bed inherits; its value is the bed's directory.
+const MARK: &str = "WOODWARD_BED";
+
+/// The program as it was built with the tests: the one that can fail on purpose.
+const CHECKED: &str = env!("CARGO_BIN_EXE_woodward");
+
+/// The built program, or another build of it: `PROGRAM_UNDER_TEST`.
+pub fn program() -> PathBuf {
+    std::env::var_os("PROGRAM_UNDER_TEST").map_or_else(|| PathBuf::from(CHECKED), PathBuf::from)
+}
+
+/// A file of this repository.
+pub fn repository(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
+}
+
+/// A port of 127.0.0.1 that stays free until it is used: the kernel gives no client one below 32768, and no test gets the
+/// same. Two runs of the tests on one machine begin at different places.
+pub fn free_port() -> u16 {
+    const FIRST: u16 = 20_000;
+    const COUNT: u16 = 12_000;
+    static GIVEN: AtomicU16 = AtomicU16::new(0);
+    let begin = std::process::id().wrapping_mul(97) % u32::from(COUNT);
+    loop {
+        let given = GIVEN.fetch_add(1, Ordering::Relaxed);
+        assert!(given < COUNT, "no port is free");
+        let port = FIRST + ((begin + u32::from(given)) % u32::from(COUNT)) as u16;
+        // Not tried with a socket: in a child of another test it would be in the way of whoever gets the port.
+        let datagrams = fs::read_to_string("/proc/net/udp").unwrap_or_default();
+        if is_port_free([127, 0, 0, 1], port) && !datagrams.contains(&format!(":{port:04X} ")) {
+            return port;
+        }
+    }
+}
+
+/// Whether a port can be had. Nobody listens there for that: a child that another test has just forked may have the socket for
+/// a while, and whoever wants to listen then can.
+pub fn is_port_free(address: [u8; 4], port: u16) -> bool {
+    let socket = tokio::net::TcpSocket::new_v4().expect("a socket can be made");
+    socket.set_reuseaddr(true).expect("it can be set");
+    socket.bind((address, port).into()).is_ok()
+}
+
+/// A program of this text. Another process writes it: what is open for writing here is open, too, in a child that another test is
+/// just starting, and cannot be executed as long as that is so.
+pub fn write_program(file: &Path, text: &str) {
+    let plain = file.with_extension("text");
+    fs::write(&plain, text).expect("written");
+    let made = Command::new("install").args(["-m", "755"]).arg(plain).arg(file).status();
+    assert!(made.expect("it starts").success());
+}
+
+/// One `woodward run` and its directory. Dropping it ends everything that it started.
+pub struct Bed {
+    dir: tempfile::TempDir,
+    daemon: Option<Child>,
+    /// The daemon of a keeper that was killed, until it is known to be gone; 0: there is none.
+    former: AtomicI32,
+    settings: Option<PathBuf>,
+    /// What only the program that was built with the tests obeys.
+    hooks: Vec<(&'static str, std::ffi::OsString)>,
+}
+
+impl Bed {
+    /// An empty directory; nothing runs yet.
+    pub fn new() -> Bed {
+        let dir = tempfile::Builder::new()
+            .prefix("woodward-bed")
+            .tempdir()
+            .expect("a temporary directory can be made");
+        Bed { dir, daemon: None, former: AtomicI32::new(0), settings: None, hooks: Vec::new() }
+    }
+
+    /// Runs a tree file of this text and waits until it is up.
+    pub fn up(tree: &str) -> Bed {
+        let bed = Bed::started(tree);
+        bed.wait_until_up();
+        bed
+    }
+
+    /// Runs a tree file of this text; returns when the daemon answers.
+    pub fn started(tree: &str) -> Bed {
+        let mut bed = Bed::new();
+        let file = bed.write("tree.toml", tree);
+        bed.run(&[file.as_os_str()]);
+        bed.wait("the daemon to answer", |bed| bed.client(&["status", "--json"]).status.success());
+        bed
+    }
+
+    /// Runs a tree file of this text with one more variable in the environment and waits until it is up.
+    pub fn up_with(tree: &str, name: &str, value: &str) -> Bed {
+        let mut bed = Bed::new();
+        let file = bed.write("tree.toml", tree);
+        bed.run_with(&[file.as_os_str()], |command| command.env(name, value));
+        bed.wait_until_up();
+        bed
+    }
+
+    /// From now on the daemon panics when it decides about this path, or about the `cluster`.
+    pub fn fail_at(&mut self, what: &str) {
+        // A trace would take longer than the panic may.
+        self.hooks.extend([("WOODWARD_DEBUG_PANIC", what.into()), ("RUST_BACKTRACE", "0".into())]);
+    }
+
+    /// The wall clock goes ahead by the milliseconds in this file.
+    pub fn clock_by(&mut self, file: &Path) {
+        self.hooks.push(("WOODWARD_TEST_WALL_CLOCK", file.into()));
+    }
+
+    /// `woodward run ARGS` with socket and state in this directory; returns at once.
+    pub fn run<A: AsRef<OsStr>>(&mut self, args: &[A]) {
+        self.run_with(args, |command| command);
+    }
+
+    /// The same as this user and the group of that number.
+    pub fn run_as<A: AsRef<OsStr>>(&mut self, user: u32, args: &[A]) {
+        self.run_with(args, |command| command.uid(user).gid(user));
+    }
+
+    /// The same with the command changed before it is run.
+    pub fn run_with<A: AsRef<OsStr>>(&mut self, args: &[A], change: impl Fn(&mut Command) -> &mut Command) {
+        let output = fs::OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(self.path().join("output"))
+            .expect("a file of the bed can be made");
+        let errors = output.try_clone().expect("a descriptor can be doubled");
+        let mut command = self.command();
+        command
+            .arg("run")
+            .args(args)
+            .arg("--socket")
+            .arg(self.socket())
+            .arg("--state")
+            .arg(self.path().join("state"));
+        change(&mut command);
+        self.daemon =
+            Some(command.stdout(output).stderr(errors).spawn().expect("the program can be started"));
+    }
+
+    /// Writes the settings that hold in this bed; before, all are defaults.
+    pub fn settings(&mut self, text: &str) {
+        self.settings = Some(self.write("woodward.toml", text));
+    }
+
+    /// SIGKILL to the keeper, and `woodward run` forgotten: it can be run again.
+    pub fn kill_keeper(&mut self) {
+        kill(self.daemon(), libc::SIGKILL);
+        self.wait_for_the_end();
+        // Looked for behind its end: it may have started another one just before. One with a parent here has its own keeper.
+        let all = self.processes();
+        let parent = |pid: i32| stat(pid).get(1).and_then(|parent| parent.parse().ok()).unwrap_or(0);
+        let is_daemon = |pid: i32| command_line(pid).split(' ').nth(1) == Some("daemon");
+        let former = all.iter().copied().find(|&pid| is_daemon(pid) && !all.contains(&parent(pid)));
+        *self.former.get_mut() = former.unwrap_or(0);
+    }
+
+    /// The program with the environment of this bed.
+    pub fn command(&self) -> Command {
+        // Each comes from another login: what is taken over must not depend on it.
+        static LOGINS: AtomicU32 = AtomicU32::new(0);
+        let program = if self.hooks.is_empty() { program() } else { PathBuf::from(CHECKED) };
+        let mut command = Command::new(program);
+        command
+            .envs(self.hooks.iter().map(|(name, value)| (name, value)))
+            .env("SSH_TTY", format!("/dev/pts/{}", LOGINS.fetch_add(1, Ordering::Relaxed)))
+            .env(MARK, self.path())
+            .env("WOODWARD_SOCKET", self.socket())
+            .env("WOODWARD_SETTINGS", self.settings.as_deref().unwrap_or(Path::new("/dev/null")))
+            .current_dir(self.path())
+            .stdin(Stdio::null());
+        command
+    }
+
+    /// The directory.
+    pub fn path(&self) -> &Path {
+        self.dir.path()
+    }
+
+    /// The control socket.
+    pub fn socket(&self) -> PathBuf {
+        self.path().join("sock")
+    }
+
+    /// What the daemon and its services printed so far.
+    pub fn output(&self) -> String {
+        fs::read(self.path().join("output"))
+            .map(|b| String::from_utf8_lossy(&b).into_owned())
+            .unwrap_or_default()
+    }
+
+    /// Writes a file in the directory.
+    pub fn write(&self, name: &str, text: &str) -> PathBuf {
+        let path = self.path().join(name);
+        fs::write(&path, text).expect("a file of the bed can be written");
+        path
+    }
+
+    /// A file of the directory, empty if it is not there.
+    pub fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.path().join(name)).unwrap_or_default()
+    }
+
+    /// The one file of this name somewhere below the directory.
+    pub fn find(&self, name: &str) -> PathBuf {
+        let mut open = vec![self.path().to_owned()];
+        while let Some(directory) = open.pop() {
+            for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+                match entry.file_type() {
+                    Ok(kind) if kind.is_dir() => open.push(entry.path()),
+                    _ if entry.file_name() == name => return entry.path(),
+                    _ => {}
+                }
+            }
+        }
+        panic!("no {name} in {}", self.path().display())
+    }
+
+    /// The main process of this service is a `sleep` that ends when it is killed.
+    pub fn last_sleeps(&self, path: &str) -> bool {
+        self.row(path)["pid"].as_i64().is_some_and(|pid| command_line(pid as i32).starts_with("sleep 1000"))
+    }
+
+    /// One client command and how it ended.
+    pub fn client(&self, args: &[&str]) -> Output {
+        self.outlive_the_former_daemon();
+        self.command().args(args).output().expect("the program can be started")
+    }
+
+    /// The daemon of a killed keeper may still answer when `woodward run` has been started again: who asks then means the
+    /// next one, which begins when that one is gone.
+    fn outlive_the_former_daemon(&self) {
+        let former = self.former.load(Ordering::Relaxed);
+        if former == 0 || self.daemon.is_none() {
+            return;
+        }
+        let deadline = wait::Deadline::normal();
+        while lives(former) && !deadline.has_passed() {
+            sleep(Duration::from_millis(5));
+        }
+        self.former.store(0, Ordering::Relaxed);
+    }
+
+    /// What a client command prints; it must succeed.
+    pub fn ask(&self, args: &[&str]) -> String {
+        let out = self.client(args);
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        assert!(
+            out.status.success(),
+            "woodward {args:?}: {}\n{}{}",
+            out.status,
+            text(&out.stdout),
+            text(&out.stderr)
+        );
+        text(&out.stdout)
+    }
+
+    /// `status --json`: supervisors and workers in start order.
+    pub fn status(&self) -> Vec<Value> {
+        serde_json::from_str(&self.ask(&["status", "--json"])).expect("status --json is a JSON array")
+    }
+
+    /// One row of the status.
+    pub fn row(&self, path: &str) -> Value {
+        self.status()
+            .into_iter()
+            .find(|row| row["path"] == path)
+            .unwrap_or_else(|| panic!("no {path} in the status"))
+    }
+
+    /// `up`, `parked`, …
+    pub fn state(&self, path: &str) -> String {
+        self.row(path)["state"].as_str().expect("a state is text").to_owned()
+    }
+
+    /// The main process of a worker that runs.
+    pub fn pid(&self, path: &str) -> i32 {
+        let row = self.row(path);
+        row["pid"].as_i64().unwrap_or_else(|| panic!("{path} has no process: {row}")) as i32
+    }
+
+    /// How often a worker was started.
+    pub fn generation(&self, path: &str) -> u64 {
+        self.row(path)["generation"].as_u64().expect("a generation is a number")
+    }
+
+    /// The directory of the control group in which the main process of a service is.
+    pub fn control_group(&self, path: &str) -> PathBuf {
+        let pid = self.pid(path).to_string();
+        let text = fs::read_to_string(format!("/proc/{pid}/cgroup")).expect("it runs");
+        let name = text.lines().find_map(|line| line.strip_prefix("0::/")).expect("a group of version 2");
+        let mounts = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"].map(|mount| Path::new(mount).join(name));
+        let found = mounts.into_iter().find(|dir| {
+            fs::read_to_string(dir.join("cgroup.procs"))
+                .is_ok_and(|pids| pids.lines().any(|line| line == pid))
+        });
+        found.expect("its directory")
+    }
+
+    /// The daemon's first process, the keeper.
+    pub fn daemon(&self) -> i32 {
+        self.daemon.as_ref().expect("the daemon was started").id() as i32
+    }
+
+    /// Waits until everything planned is up.
+    pub fn wait_until_up(&self) {
+        self.wait("everything to be up", |bed| bed.client(&["is-up"]).status.success());
+    }
+
+    /// Waits until `condition` holds; fails with what it waited for and what the daemon said.
+    pub fn wait(&self, what: &str, condition: impl Fn(&Bed) -> bool) {
+        self.wait_within(wait::timeout(), what, condition);
+    }
+
+    /// The same for what takes longer.
+    pub fn wait_within(&self, timeout: Duration, what: &str, condition: impl Fn(&Bed) -> bool) {
+        let deadline = wait::Deadline::after(timeout);
+        while !condition(self) {
+            if deadline.has_passed() {
+                let status = self.client(&["status"]);
+                panic!(
+                    "waited in vain for {what}\n{}\n{}",
+                    String::from_utf8_lossy(&status.stdout),
+                    self.output()
+                );
+            }
+            sleep(Duration::from_millis(10));
+        }
+    }
+
+    /// Waits for the daemon's own end.
+    pub fn wait_for_the_end(&mut self) -> ExitStatus {
+        let mut daemon = self.daemon.take().expect("the daemon was started");
+        let deadline = wait::Deadline::normal();
+        loop {
+            if let Some(status) = daemon.try_wait().expect("our own child can be waited for") {
+                return status;
+            }
+            if deadline.has_passed() {
+                self.daemon = Some(daemon);
+                panic!("the daemon does not end\n{}", self.output());
+            }
+            sleep(Duration::from_millis(5));
+        }
+    }
+
+    /// Ordered stop by SIGTERM: must exit 0 and leave nothing running.
+    pub fn stop(mut self) {
+        kill(self.daemon(), libc::SIGTERM);
+        let status = self.wait_for_the_end();
+        assert_eq!(status.code(), Some(0), "signal {:?}\n{}", status.signal(), self.output());
+        assert_eq!(self.leftovers(), [] as [String; 0]);
+    }
+
+    /// Every process that was started in this bed and still runs: number and command line.
+    pub fn leftovers(&self) -> Vec<String> {
+        self.processes().into_iter().map(|pid| format!("{pid} {}", command_line(pid))).collect()
+    }
+
+    fn processes(&self) -> Vec<i32> {
+        let mark = format!("{MARK}={}", self.path().display());
+        let numbers = fs::read_dir("/proc")
+            .expect("/proc is there")
+            .filter_map(|e| e.ok()?.file_name().to_str()?.parse().ok());
+        numbers
+            .filter(|pid: &i32| {
+                let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
+                environment.split(|b| *b == 0).any(|entry| entry == mark.as_bytes())
+            })
+            .collect()
+    }
+}
+
+impl Drop for Bed {
+    fn drop(&mut self) {
+        if let Some(mut daemon) = self.daemon.take() {
+            kill(daemon.id() as i32, libc::SIGKILL);
+            daemon.wait().ok();
+        }
+        let deadline = wait::Deadline::normal();
+        loop {
+            let left = self.processes();
+            if left.is_empty() || deadline.has_passed() {
+                break;
+            }
+            left.into_iter().for_each(|pid| kill(pid, libc::SIGKILL));
+            sleep(Duration::from_millis(20));
+        }
+        self.remove_groups();
+    }
+}
+
+impl Bed {
+    /// Takes away the control groups of a woodward that was killed: thousands of them make the host slow, and another
+    /// directory may get the number by which they are called.
+    fn remove_groups(&self) {
+        let Ok(state) = fs::metadata(self.path().join("state")) else { return };
+        let ours = format!("*/woodward-{:x}-{:x}*", state.dev(), state.ino());
+        let found = ["/sys/fs/cgroup", "-depth", "-type", "d", "-path", &ours, "-exec", "rmdir", "{}", "+"];
+        // What a process is still leaving stays.
+        let _ = Command::new("find").args(found).stderr(Stdio::null()).status();
+    }
+}
+
+/// Sends a signal; a process that is gone already is fine.
+pub fn kill(pid: i32, signal: i32) {
+    nix::sys::signal::kill(
+        nix::unistd::Pid::from_raw(pid),
+        nix::sys::signal::Signal::try_from(signal).expect("a signal"),
+    )
+    .ok();
+}
+
+/// Whether a process lives; a zombie does not, nor one that the kernel has begun to take away: its control group may count as
+/// empty before it is a zombie.
+pub fn lives(pid: i32) -> bool {
+    const PF_EXITING: u64 = 4;
+    let stat = stat(pid);
+    let number = |n: usize| stat.get(n).and_then(|field| field.parse::<u64>().ok()).unwrap_or(0);
+    let ends = matches!(stat.first().map(String::as_str), Some("Z" | "X")) || number(6) & PF_EXITING != 0;
+    // Its other threads may still be at work.
+    !stat.is_empty() && (!ends || number(17) > 1)
+}
+
+/// What `/proc/PID/stat` says behind the name; nothing: there is no such process.
+fn stat(pid: i32) -> Vec<String> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    stat.rsplit(')').next().unwrap_or_default().split_whitespace().map(str::to_owned).collect()
+}
+
+fn command_line(pid: i32) -> String {
+    String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default()).replace('\0', " ")
+}

@@ -1,0 +1,86 @@
+//! The one way in which tests wait for a condition.
+//!
+//! A timeout only bounds how long a failing test takes, so it is generous. `WOODWARD_TEST_SCALE` multiplies every timeout: use
+//! 3 on a slow machine, or 0.1 to see a failure sooner.
+#![allow(dead_code, reason = "several test programs include this file, and each uses a part of it")]
+
+use std::time::{Duration, Instant};
+
+/// Multiplies a timeout by the scale factor.
+pub fn scaled(timeout: Duration) -> Duration {
+    let factor = std::env::var("WOODWARD_TEST_SCALE")
+        .map_or(1.0, |text| text.parse().expect("WOODWARD_TEST_SCALE is a number"));
+    timeout.mul_f64(factor)
+}
+
+/// Returns the timeout for anything that involves a few processes.
+pub fn timeout() -> Duration {
+    scaled(Duration::from_secs(60))
+}
+
+/// Returns the timeout for anything that involves a booted systemd or a cluster.
+pub fn long_timeout() -> Duration {
+    5 * timeout()
+}
+
+/// Bounds a polling loop.
+pub struct Deadline {
+    start: Instant,
+    timeout: Duration,
+    max_pause: Duration,
+}
+
+impl Deadline {
+    /// Expires after [`timeout`].
+    pub fn normal() -> Deadline {
+        Deadline::after(timeout())
+    }
+
+    /// Expires after [`long_timeout`], and polls less often because such conditions cost more to check.
+    pub fn long() -> Deadline {
+        Deadline { max_pause: Duration::from_millis(50), ..Deadline::after(long_timeout()) }
+    }
+
+    /// Expires after `timeout`.
+    pub fn after(timeout: Duration) -> Deadline {
+        Deadline { start: Instant::now(), timeout, max_pause: Duration::from_millis(10) }
+    }
+
+    /// Returns whether the deadline has passed.
+    pub fn has_passed(&self) -> bool {
+        self.start.elapsed() > self.timeout
+    }
+
+    /// Sleeps until the next poll, or fails the test with `message` if the deadline has passed.
+    #[track_caller]
+    pub fn pause(&self, message: impl FnOnce() -> String) {
+        assert!(!self.has_passed(), "timed out after {:?}: {}", self.timeout, message());
+        std::thread::sleep((self.start.elapsed() / 4).clamp(Duration::from_millis(2), self.max_pause));
+    }
+
+    /// Polls until `condition` is true.
+    #[track_caller]
+    pub fn until(&self, what: &str, mut condition: impl FnMut() -> bool) {
+        while !condition() {
+            self.pause(|| format!("waiting for {what}"));
+        }
+    }
+}
+
+/// Polls until `condition` is true, for at most [`timeout`].
+#[track_caller]
+pub fn until(what: &str, condition: impl FnMut() -> bool) {
+    Deadline::normal().until(what, condition);
+}
+
+/// Polls until `find` returns a value, for at most [`timeout`].
+#[track_caller]
+pub fn until_some<T>(what: &str, mut find: impl FnMut() -> Option<T>) -> T {
+    let deadline = Deadline::normal();
+    loop {
+        if let Some(found) = find() {
+            return found;
+        }
+        deadline.pause(|| format!("waiting for {what}"));
+    }
+}

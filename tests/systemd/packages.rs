@@ -1,0 +1,250 @@
+//! Packages of woodward on a real systemd: installed, upgraded while services run, removed.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+
+use crate::sites::examples::{Array, logged_in};
+use crate::support::bed::{program, repository};
+
+/// A systemd with a directory of packages. Dropping it ends all.
+struct Host(String);
+
+impl Host {
+    fn up(packages: &Path) -> Host {
+        Host::seeing("packages", packages, &[])
+    }
+
+    /// One that sees these directories, too.
+    fn seeing(name: &str, packages: &Path, directories: &[&Path]) -> Host {
+        let host = Host(format!("{name}-{}", std::process::id()));
+        let mut args = vec!["up".to_owned(), "-n".to_owned(), host.0.clone()];
+        args.extend(["-b".to_owned(), format!("{}:/packages", packages.display())]);
+        for directory in directories {
+            args.extend(["-b".to_owned(), directory.display().to_string()]);
+        }
+        let out = host.bed(&args.iter().map(String::as_str).collect::<Vec<_>>());
+        assert!(out.status.success(), "{}", text(&out));
+        host
+    }
+
+    fn bed(&self, args: &[&str]) -> Output {
+        let mut command = Command::new(repository("tests/beds/systemd/systemd-bed"));
+        command.args(args).env("SYSTEMD_BED_QUIET", "1").output().expect("the bed's program can be started")
+    }
+
+    /// What a script prints; it must succeed.
+    fn sh(&self, script: &str) -> String {
+        let out = self.bed(&["exec", "-n", &self.0, "--", "sh", "-ec", script]);
+        assert!(out.status.success(), "{script}: {}", text(&out));
+        String::from_utf8_lossy(&out.stdout).trim().to_owned()
+    }
+}
+
+impl Drop for Host {
+    fn drop(&mut self) {
+        let _ = self.bed(&["down", "-n", &self.0]);
+    }
+}
+
+fn text(out: &Output) -> String {
+    format!("{}{}", String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr))
+}
+
+fn package(kind: &str, version: &str, directory: &Path) -> PathBuf {
+    let mut build = Command::new(repository("units/package/build"));
+    build.args([kind.as_ref(), program().as_os_str(), directory.as_os_str()]);
+    made(build.env("VERSION", version))
+}
+
+/// The package that a command prints the path of.
+fn made(command: &mut Command) -> PathBuf {
+    let out = command.env("COMPRESS", "gzip").output().expect("it can be started");
+    assert!(out.status.success(), "{}", text(&out));
+    let path = PathBuf::from(String::from_utf8_lossy(&out.stdout).trim());
+    assert!(path.exists(), "{}", text(&out));
+    path
+}
+
+#[test]
+fn a_package_is_installed_upgraded_under_running_services_and_removed() {
+    let directory = tempfile::tempdir().expect("a directory can be made");
+    for version in ["0.1.0", "0.1.1"] {
+        package("deb", version, directory.path());
+    }
+    package("rpm", "0.1.0", directory.path());
+    let host = Host::up(directory.path());
+    // The machine that runs the tests may forbid packages to start services.
+    host.sh("rm -f /usr/sbin/policy-rc.d; dpkg -i /packages/woodward_0.1.0_*.deb 2>&1");
+    host.sh("systemctl start woodward; test \"$(systemctl is-failed woodward)\" != failed");
+    let page = host.sh(
+        "zcat /usr/share/man/man1/woodward-run.1.gz; bash -n /usr/share/bash-completion/completions/woodward",
+    );
+    assert!(page.contains(".SH OPTIONS"), "{page}");
+    let tree = "id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 100000\"\n";
+    let run = format!(
+        "printf '%s' '{tree}' > /etc/woodward/trees/t.toml; systemctl start woodward; woodward is-up --wait 60s"
+    );
+    host.sh(&run);
+    let service = host.sh("pgrep -x sleep");
+    let daemon = host.sh("pgrep -f 'woodward daemon'");
+    host.sh("dpkg -i /packages/woodward_0.1.1_*.deb 2>&1; woodward is-up --wait 60s");
+    assert_eq!(host.sh("pgrep -x sleep"), service, "it does not notice");
+    assert_ne!(host.sh("pgrep -f 'woodward daemon'"), daemon, "the new program runs");
+    host.sh("rm /etc/woodward/trees/t.toml; systemctl stop woodward");
+    trees(&host, directory.path());
+    // A tree with a woodward of its own, which systemd starts again whatever ends it.
+    host.sh(&run.replace("start woodward;", "enable --now woodward@t;"));
+    host.sh("dpkg -r woodward 2>&1");
+    let left = "pgrep -x sleep || true; ls /usr/bin/woodward 2>/dev/null || true";
+    assert_eq!(host.sh(left), "");
+    assert_eq!(host.sh("ls /etc/woodward/trees"), "t.toml", "a person's files stay");
+
+    // The same as rpm does it, beside no other package that it knows.
+    host.sh(&format!("{RPM} -i --nodeps /packages/woodward-0.1.0-*.rpm; {run}"));
+    host.sh(&format!("{RPM} -e woodward"));
+    assert_eq!(host.sh(left), "");
+}
+
+#[test]
+fn the_checkers_of_both_kinds_find_no_error() {
+    let directory = tempfile::tempdir().expect("a directory can be made");
+    let tree = directory.path().join("site.toml");
+    std::fs::write(&tree, "id = \"site\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n")
+        .expect("written");
+    let of_tree = |kind: &str| {
+        let mut command = Command::new(program());
+        command.args(["units", "package", kind, "--maintainer", "site <site@packages.invalid>", "-o"]);
+        made(command.arg(directory.path()).arg(&tree))
+    };
+    for package in [package("deb", "0.1.0", directory.path()), of_tree("--deb")] {
+        let out = Command::new("lintian").args(["--allow-root", "--fail-on", "error"]).arg(package).output();
+        let out = out.expect("lintian is installed");
+        assert!(out.status.success(), "{}", text(&out));
+    }
+    for package in [package("rpm", "0.1.0", directory.path()), of_tree("--rpm")] {
+        let out = Command::new("rpmlint").arg(package).output().expect("rpmlint is installed");
+        let found = text(&out);
+        // Whoever publishes a package signs it.
+        let errors: Vec<_> = found
+            .lines()
+            .filter(|line| line.contains(": E: ") && !line.ends_with(": E: no-signature"))
+            .collect();
+        assert!(found.contains("packages: 1") && errors.is_empty(), "{found}");
+    }
+}
+
+/// Nothing that the machine of a developer happens to have is needed, and nothing but a person's files is left.
+#[test]
+fn a_system_with_the_least_there_is_takes_the_package_and_is_rid_of_it() {
+    let directory = tempfile::tempdir().expect("a directory can be made");
+    let rpm = "rpm --root $PWD --dbpath /var/lib/rpm";
+    let ways = [
+        ("deb", "chroot . dpkg -i /package".to_owned(), "chroot . dpkg -P woodward".to_owned()),
+        ("rpm", format!("{rpm} -i package"), format!("{rpm} -e woodward")),
+    ];
+    for (kind, install, remove) in ways {
+        let root = directory.path().join(kind);
+        let sh = |script: &str| {
+            let out =
+                Command::new("sh").args(["-ec", script]).current_dir(&root).output().expect("sh starts");
+            assert!(out.status.success(), "{kind}: {script}: {}", text(&out));
+            text(&out)
+        };
+        let out = Command::new(repository("tests/package-roots/make")).arg(kind).arg(&root).output();
+        let out = out.expect("it can be started");
+        assert!(out.status.success(), "{}", text(&out));
+        std::fs::copy(package(kind, "0.1.0", directory.path()), root.join("package")).expect("copied");
+        // Directories belong to a package that is not here: `filesystem`.
+        let files = "find . -xdev ! -path './var/*' ! -type d | sort";
+        let before = sh(files);
+        sh(&install);
+        assert!(sh("chroot . woodward --version").starts_with("woodward "), "{kind}");
+        sh(
+            "printf 'id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"true\"\n' >t.toml; chroot . woodward check /t.toml; rm t.toml",
+        );
+        sh(&remove);
+        let after = sh(files);
+        let left: Vec<_> = after.lines().filter(|file| !before.lines().any(|known| known == *file)).collect();
+        assert!(left.is_empty() && after.len() == before.len(), "{kind}: {left:?}");
+    }
+}
+
+const RPM: &str = "rpm --dbpath /var/lib/rpm-of-the-test";
+
+/// Trees as packages, of both kinds.
+fn trees(host: &Host, packages: &Path) {
+    let site = tempfile::tempdir().expect("a directory can be made");
+    let serve = site.path().join("serve it");
+    std::fs::write(&serve, "#!/bin/sh\nexec sleep 3003\n").expect("written");
+    let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
+    std::fs::set_permissions(&serve, mode).expect("it may be executed");
+    let tree = site.path().join("site.toml");
+    let of = |kind: &str, version: u32| {
+        let text = "id = \"site\"\n[[child]]\nid = \"web\"\ncommand = [\"${dir}/serve it\"]\n[[child]]\nid = \"db\"\n";
+        std::fs::write(&tree, format!("{text}command = \"sleep 200{version}\"\n")).expect("written");
+        let mut command = Command::new(program());
+        command.args(["units", "package", kind, "--package-version", &version.to_string(), "-o"]);
+        let file = made(command.arg(packages).arg(&tree));
+        format!("/packages/{}", file.file_name().expect("a name").to_string_lossy())
+    };
+    let rpm = [format!("{RPM} -i --nodeps"), format!("{RPM} -U --nodeps"), format!("{RPM} -e")];
+    let deb = ["dpkg -i", "dpkg -i", "dpkg -P"].map(str::to_owned);
+    for (kind, [install, upgrade, remove]) in [("--deb", deb), ("--rpm", rpm)] {
+        let first = of(kind, 1);
+        if kind == "--deb" {
+            // What was removed and not purged starts again when it is installed again, and so does what was unpacked
+            // and not configured: dpkg calls that an upgrade.
+            let removed = format!("{install} '{first}' 2>&1; dpkg -r woodward-tree-site 2>&1");
+            host.sh(&format!("{removed}; dpkg --unpack '{first}' 2>&1"));
+        }
+        host.sh(&format!("{install} '{first}' 2>&1"));
+        let pids = "timeout 600 sh -c 'until pgrep -fx \"sleep 3003\" && pgrep -fx \"sleep 200N\"; do sleep 0.1; done'";
+        let before = host.sh(&pids.replace('N', "1"));
+        assert_eq!(host.sh("systemctl is-enabled site.service"), "enabled");
+        // A directory of the services may be called like the package.
+        let own = "/run/woodward-tree-site";
+        host.sh(&format!("mkdir {own}; {upgrade} '{}' 2>&1; rmdir {own}", of(kind, 2)));
+        let after = host.sh(&pids.replace('N', "2"));
+        assert_eq!(after.lines().next(), before.lines().next(), "{kind}: what has not changed goes on");
+        host.sh(&format!("{remove} woodward-tree-site 2>&1"));
+        // What systemd keeps of the fields of a unit's lines it removes itself, later; and it forgets a unit a moment after
+        // nobody needs it any more.
+        let left = "left() {
+                pgrep -x sleep || true; systemctl list-units --all --plain --no-legend 'site*'
+                find /etc /usr/lib/systemd /usr/share /run /var/lib/woodward -ignore_readdir_race \
+                -not -path '/run/systemd/units/*' \\( \
+                -name 'site*.service' -o -name 'site*.target' -o -name 'woodward-tree-site*' \\)
+            }
+            for _ in $(seq 600); do [ -n \"$(left)\" ] || break; sleep 0.1; done
+            left";
+        assert_eq!(host.sh(left), "", "{kind}");
+    }
+}
+
+/// A control system of real CORBA processes: installed, all at work, removed.
+#[test]
+fn an_array_of_antennas_is_one_package() {
+    let place = repository("target/tmp");
+    std::fs::create_dir_all(&place).expect("a directory");
+    let home = tempfile::Builder::new().prefix("package-").tempdir_in(place).expect("a directory");
+    let array = Array::new(home.path());
+    let packages = home.path().join("packages");
+    std::fs::create_dir(&packages).expect("a directory");
+    let mut package = Command::new(program());
+    package.args(["units", "package", "--deb", "--mode", "native", "-o"]).arg(&packages);
+    for (name, value) in array.vars(Path::new("/var/lib/acs")) {
+        package.args(["--var", &format!("{name}={value}")]);
+    }
+    made(package.arg(&array.tree));
+    self::package("deb", "0.1.0", &packages);
+    let host = Host::seeing("array", &packages, &[&repository("")]);
+    host.sh("rm -f /usr/sbin/policy-rc.d; dpkg -i --force-depends /packages/*.deb 2>&1");
+    let all = format!(
+        "timeout 600 sh -c 'until [ $({}) = {} ]; do sleep 0.2; done'",
+        logged_in(),
+        array.containers
+    );
+    host.sh(&all);
+    host.sh("dpkg -P woodward-tree-acs 2>&1");
+    assert_eq!(host.sh("pgrep -lx 'omniNames|omniEvents|miniContainer' || true"), "");
+}

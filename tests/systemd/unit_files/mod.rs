@@ -1,0 +1,109 @@
+//! Unit files of other people: read, judged, made into trees.
+
+mod back;
+mod fates;
+
+use std::fs;
+use std::path::Path;
+
+use woodward::tree::Severity;
+use woodward::units::Release;
+use woodward::units::read::import;
+use woodward::units::read::lint::{self, lint};
+use woodward::units::read::{Loaded, SearchPath, UnitGraph, keys, load::Entry};
+
+/// Where the units of this machine lie.
+const STOCK: &str = "/usr/lib/systemd/system";
+
+/// A directory of unit files, with the directories of drop-ins and links in it.
+fn search_path(path: &Path) -> SearchPath {
+    let mut search_path = SearchPath::default();
+    let directory = search_path.directory(path.display().to_string());
+    let mut left = vec![(path.to_owned(), String::new())];
+    while let Some((path, below)) = left.pop() {
+        for entry in fs::read_dir(path).expect("a directory").map(|entry| entry.expect("listed")) {
+            let name = format!("{below}{}", entry.file_name().to_string_lossy());
+            let kind = entry.file_type().expect("a type");
+            if kind.is_dir() {
+                left.push((entry.path(), format!("{name}/")));
+            } else if kind.is_symlink() {
+                let target = fs::read_link(entry.path()).expect("a link");
+                search_path.put(directory, name, Entry::Link(target.display().to_string()));
+            } else {
+                search_path.put(directory, name, Entry::Text(fs::read(entry.path()).expect("read").into()));
+            }
+        }
+    }
+    search_path
+}
+
+fn stock() -> Vec<Loaded> {
+    let search_path = search_path(Path::new(STOCK));
+    let names: Vec<String> = search_path.units(0).map(str::to_owned).collect();
+    names.iter().filter_map(|name| search_path.load(name)).collect()
+}
+
+#[test]
+fn every_unit_of_this_machine_is_read_without_an_error() {
+    let units = stock();
+    assert!(units.len() > 150, "only {} units lie in {STOCK}", units.len());
+    let mut output = Vec::new();
+    for unit in &units {
+        output.extend(unit.diagnostics.iter().chain(&unit.problems()).map(ToString::to_string));
+        assert!(!unit.refused, "{output:?}");
+        let unknown = unit.assignments.iter().filter_map(|a| keys::check(&unit.name.kind, a, Release(252)));
+        output.extend(unknown.filter(|d| d.severity != Severity::Host).map(|d| d.to_string()));
+    }
+    output.sort();
+    output.dedup();
+    assert!(output.is_empty(), "{}", output.join("\n"));
+}
+
+#[test]
+fn what_is_found_in_the_units_of_this_machine_is_true() {
+    let search_path = search_path(Path::new(STOCK));
+    let names: Vec<String> = search_path.units(0).map(str::to_owned).collect();
+    let found = lint(&UnitGraph::new(&search_path, &names, Release(252)));
+    // Each was looked at: they have no limit for stopping, leave processes behind, give up after five quick failures, or
+    // (rc-local) start without a network, or (docker) have their limit where systemd took it before 229.
+    let true_ones = [
+        "kill-mode-process",
+        "limit-at-once",
+        "limit-in-service",
+        "network-not-pulled",
+        "stop-timeout-zero",
+        "stop-timeout-infinity",
+    ];
+    let others: Vec<String> = found
+        .iter()
+        .filter(|finding| !true_ones.contains(&finding.pitfall.name))
+        .map(ToString::to_string)
+        .collect();
+    assert!(others.is_empty(), "{}", others.join("\n"));
+}
+
+#[test]
+fn every_pitfall_is_explained() {
+    let text = fs::read_to_string(crate::support::bed::repository("docs/guides/systemd.md")).expect("read");
+    let row = |p: &lint::Pitfall| format!("| `{}` | {} | {} |", p.name, p.level, p.means);
+    let missing: Vec<String> = lint::all().map(row).filter(|row| !text.contains(row)).collect();
+    assert!(missing.is_empty(), "docs/guides/systemd.md lacks\n{}", missing.join("\n"));
+}
+
+/// A real deployment as its people wrote it: what becomes of it, and what it implements.
+#[test]
+fn a_deployment_becomes_a_tree_that_can_be_run() {
+    let search_path = search_path(&crate::support::bed::repository("tests/systemd/unit_files/acs"));
+    let graph = UnitGraph::new(&search_path, &["acs@2.target".to_owned()], Release(252));
+    let imported = import::import(&graph, None).expect("there are services");
+    assert_eq!(imported.pitfalls, []);
+    let strategies: Vec<(&str, usize, bool)> =
+        imported.found.iter().map(|f| (&*f.strategy, f.units.len(), f.exact)).collect();
+    assert_eq!(strategies, [("one_for_one", 6, true), ("rest_for_one", 2, true)]);
+    let mut left: Vec<&str> = imported.left.iter().map(|left| &*left.key).collect();
+    left.sort_unstable();
+    left.dedup();
+    assert_eq!(left, ["After", "OOMPolicy", "OnFailure", "Slice", "SyslogIdentifier"]);
+    let plan = back::plan_of(&imported.text);
+    assert_eq!(plan.workers.len(), 8);
+}

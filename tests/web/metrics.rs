@@ -1,0 +1,227 @@
+//! Metrics of real services, and a real Prometheus that watches them with the rules of `examples/monitoring`.
+
+use std::io::{Read, Write};
+use std::process::{Child, Command, Output, Stdio};
+
+use serde_json::Value;
+
+use crate::sites::acs::Acs;
+use crate::support::bed::{Bed, free_port, kill, repository};
+use crate::web::{Console, accounts, fetch};
+
+const TREE: &str = r#"
+id       = "t"
+strategy = "rest_for_one"
+
+[[child]]
+id      = "first"
+command = ["sleep", "1000"]
+
+[[child]]
+id      = "second"
+command = ["sleep", "1000"]
+"#;
+
+/// The value of a sample, as it is written before it.
+fn value(text: &str, sample: &str) -> Option<f64> {
+    text.lines().find_map(|line| line.strip_prefix(sample)?.strip_prefix(' ')?.parse().ok())
+}
+
+#[test]
+fn a_restart_is_counted_by_its_reason_and_so_are_those_that_go_along() {
+    let bed = Bed::up(TREE);
+    let up = |path: &str| format!("woodward_child_up{{tree=\"t\",path=\"{path}\"}}");
+    assert_eq!(value(&bed.ask(&["metrics"]), &up("t/first")), Some(1.0));
+    let before = bed.generation("t/second");
+    kill(bed.pid("t/first"), libc::SIGKILL);
+    bed.wait("the second to be restarted", |bed| bed.generation("t/second") > before);
+    bed.wait_until_up();
+    bed.ask(&["restart", "second"]);
+    let text = bed.ask(&["metrics"]);
+    let restarts = |path: &str, reason: &str| {
+        value(&text, &format!("woodward_restarts_total{{tree=\"t\",path=\"{path}\",reason=\"{reason}\"}}"))
+    };
+    assert_eq!(restarts("t/first", "signal"), Some(1.0), "{text}");
+    assert_eq!(restarts("t/second", "sibling"), Some(1.0), "{text}");
+    assert_eq!(restarts("t/second", "manual"), Some(1.0), "{text}");
+    assert_eq!(restarts("t/first", "manual"), None, "{text}");
+    // What has just been executed has hardly any.
+    bed.wait("its memory", |bed| {
+        let memory =
+            value(&bed.ask(&["metrics"]), "woodward_child_memory_bytes{tree=\"t\",path=\"t/first\"}");
+        memory.is_some_and(|bytes| bytes > 4096.0)
+    });
+    bed.stop();
+}
+
+#[test]
+fn without_a_daemon_there_are_no_metrics_but_a_reason() {
+    let out = Bed::new().client(&["metrics"]);
+    assert_eq!((out.status.code(), out.stdout.len()), (Some(69), 0));
+    assert!(String::from_utf8_lossy(&out.stderr).contains("cannot reach a daemon"));
+}
+
+fn promtool(args: &[&str]) -> Output {
+    let mut command = Command::new("promtool");
+    command
+        .args(args)
+        .current_dir(repository("examples/monitoring"))
+        .output()
+        .expect("tests/beds/web/install")
+}
+
+#[test]
+fn the_rules_of_the_example_raise_the_alarms_they_are_meant_for() {
+    for args in [["test", "rules", "woodward.test.yml"], ["check", "rules", "woodward.rules.yml"]] {
+        let out = promtool(&args);
+        assert!(out.status.success(), "{args:?}: {}", String::from_utf8_lossy(&out.stdout));
+    }
+}
+
+/// Prometheus, watching one console every second.
+struct Prometheus {
+    process: Child,
+    address: String,
+}
+
+impl Prometheus {
+    fn start(bed: &Bed, console: &Console) -> Prometheus {
+        let rules = repository("examples/monitoring/woodward.rules.yml");
+        let config = format!(
+            "global: {{ scrape_interval: 1s, evaluation_interval: 1s }}\nrule_files: [{}]\nscrape_configs:\n  \
+             - job_name: woodward\n    basic_auth: {{ username: vic, password: vic }}\n    \
+             static_configs: [{{ targets: [\"{}\"] }}]\n",
+            rules.display(),
+            console.address()
+        );
+        let config = bed.write("prometheus.yml", &config);
+        // It does not say which port it took if it may choose.
+        let address = format!("127.0.0.1:{}", free_port());
+        let process = Command::new("prometheus")
+            .arg(format!("--config.file={}", config.display()))
+            .arg(format!("--storage.tsdb.path={}", bed.path().join("tsdb").display()))
+            .arg(format!("--web.listen-address={address}"))
+            .stderr(Stdio::null())
+            .spawn()
+            .expect("tests/beds/web/install");
+        Prometheus { process, address }
+    }
+
+    /// The value of the first series that an expression gives.
+    fn value(&self, expression: &str) -> Option<f64> {
+        let query = woodward::control::client::encode(expression);
+        let answer = fetch(&self.address, &format!("GET /api/v1/query?query={query}"), &[], "")?;
+        if answer.status == 503 {
+            // It is starting.
+            return None;
+        }
+        let found: Value = answer.json();
+        assert_eq!(found["status"], "success", "{expression}: {found}");
+        found["data"]["result"][0]["value"][1].as_str()?.parse().ok()
+    }
+}
+
+impl Drop for Prometheus {
+    fn drop(&mut self) {
+        self.process.kill().ok();
+        self.process.wait().ok();
+    }
+}
+
+#[test]
+fn prometheus_watches_an_acs_through_three_kills_and_raises_the_alarm_of_the_third() {
+    let acs = Acs::up();
+    let bed = &acs.bed;
+    let console = Console::start(bed, &["--set", &accounts(bed)]);
+    let prometheus = Prometheus::start(bed, &console);
+    let up = || prometheus.value("sum(woodward_child_up{tree=\"acs\"})");
+    bed.wait("the first scrape", |_| up() == Some(14.0));
+    acs.restarted_by_kill_of("acs/naming");
+    acs.restarted_by_kill_of("acs/logging/channel");
+    // What no retry can help with: it is parked at once.
+    let parked = "acs/containers/ScheduleContainer";
+    acs.ctl(&["fault", "ScheduleContainer", "exit", "43"]).expect("it takes a fault");
+    bed.wait("it to be parked", |bed| bed.state(parked) == "parked");
+    let restarts = |path: &str, reason: &str| {
+        prometheus.value(&format!("woodward_restarts_total{{path=\"{path}\",reason=\"{reason}\"}}"))
+    };
+    for (path, reason) in
+        [("acs/naming", "signal"), ("acs/logging/channel", "signal"), ("acs/logging/logger", "sibling")]
+    {
+        bed.wait("the count", |_| restarts(path, reason) == Some(1.0));
+    }
+    let alarm = format!("ALERTS{{alertname=\"WoodwardParked\",alertstate=\"firing\",path=\"{parked}\"}}");
+    bed.wait("the alarm", |_| prometheus.value(&alarm) == Some(1.0));
+    bed.wait("nobody else to be down", |_| up() == Some(13.0));
+    // What the dashboard asks is understood.
+    let dashboard = repository("examples/monitoring/dashboard.json");
+    let dashboard = std::fs::read_to_string(dashboard).expect("the dashboard is there");
+    let dashboard: Value = serde_json::from_str(&dashboard).expect("the dashboard is JSON");
+    let panels = dashboard["panels"].as_array().expect("it has panels").iter();
+    for target in panels.flat_map(|panel| panel["targets"].as_array().into_iter().flatten()) {
+        let expression = target["expr"].as_str().expect("a target asks something");
+        let set = [("$instance", ".*"), ("$tree", ".*"), ("$__rate_interval", "1m")];
+        let expression =
+            set.iter().fold(expression.to_owned(), |text, (name, value)| text.replace(name, value));
+        prometheus.value(&expression);
+    }
+    drop(prometheus);
+    drop(console);
+    acs.bed.stop();
+}
+
+#[test]
+fn a_daemon_that_goes_away_when_it_was_just_found_takes_no_figures_of_others_with_it() {
+    let mut bed = Bed::up(TREE);
+    let sockets = bed.path().join("sockets");
+    std::fs::create_dir(&sockets).expect("a directory");
+    std::os::unix::fs::symlink(bed.socket(), sockets.join("t.sock")).expect("a link");
+    let listener = std::os::unix::net::UnixListener::bind(sockets.join("away.sock")).expect("a socket");
+    bed.settings(&format!("runtime_directory = \"{}\"\n", sockets.display()));
+    std::thread::spawn(move || {
+        let daemon = r#"{"woodward":"0.1.0","pid":1,"host":"h","started":"","trees":["away"],"dropped":0}"#;
+        let (mut stream, _) = listener.accept().expect("it is looked for");
+        let mut question = [0; 4096];
+        let _ = stream.read(&mut question);
+        let _ = write!(stream, "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{daemon}", daemon.len());
+    });
+    let out = bed.command().arg("metrics").env_remove("WOODWARD_SOCKET").output().expect("it can be started");
+    let (text, said) = (String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr));
+    assert!(out.status.success(), "{said}");
+    assert_eq!(value(&text, "woodward_child_up{tree=\"t\",path=\"t/first\"}"), Some(1.0), "{text}");
+    assert_eq!(value(&text, "woodward_silent"), Some(1.0), "{text}");
+    assert!(said.contains("away.sock") && said.contains("its metrics are missing"), "{said}");
+    bed.stop();
+}
+
+#[test]
+fn a_daemon_that_does_not_answer_is_named_by_what_is_about_all() {
+    let mut bed = Bed::up("id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n");
+    let sockets = bed.path().join("sockets");
+    std::fs::create_dir(&sockets).expect("a directory");
+    std::os::unix::fs::symlink(bed.socket(), sockets.join("t.sock")).expect("a link");
+    let silent = std::os::unix::net::UnixListener::bind(sockets.join("silent.sock")).expect("a socket");
+    bed.settings(&format!("runtime_directory = \"{}\"\n", sockets.display()));
+    let ask = |args: &[&str]| {
+        let mut command = bed.command();
+        command.args(args).env_remove("WOODWARD_SOCKET");
+        command.stdout(std::process::Stdio::piped()).stderr(std::process::Stdio::piped());
+        command.spawn().expect("the program can be started")
+    };
+    let all: [&[&str]; 7] = [
+        &["metrics"],
+        &["events"],
+        &["logs"],
+        &["availability"],
+        &["settings"],
+        &["why"],
+        &["restart", "--all"],
+    ];
+    for (args, asked) in all.map(|args| (args, ask(args))) {
+        let out = asked.wait_with_output().expect("it ends");
+        let said = String::from_utf8_lossy(&out.stderr);
+        assert!(out.status.success() && said.contains("silent.sock: silent for"), "{args:?}: {said}");
+    }
+    drop(silent);
+    bed.stop();
+}

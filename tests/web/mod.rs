@@ -1,0 +1,482 @@
+//! The web console: who is let in and may do what, as a browser or a script asks; and its page, in a browser.
+
+mod browser;
+mod metrics;
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+use std::process::{Child, ChildStdout, Command, Stdio};
+
+use serde_json::Value;
+
+use crate::support::bed::Bed;
+use crate::systemd::Systemd;
+
+const TREE: &str = r#"
+id       = "t"
+strategy = "rest_for_one"
+
+[[child]]
+id          = "a"
+command     = ["sleep", "1000"]
+environment = { PASSWORD = "swordfish" }
+
+[[child]]
+id      = "b"
+command = ["sleep", "1000"]
+"#;
+
+/// A console of the daemon of a bed; it ends with it.
+pub struct Console {
+    process: Child,
+    /// What it printed when it was ready.
+    link: String,
+    /// For what it may say later.
+    _output: BufReader<ChildStdout>,
+}
+
+impl Console {
+    pub fn start(bed: &Bed, args: &[&str]) -> Console {
+        Console::start_with(bed, args, |command| command)
+    }
+
+    fn start_with(bed: &Bed, args: &[&str], change: impl FnOnce(&mut Command) -> &mut Command) -> Console {
+        let mut command = bed.command();
+        command.args(["web", "--listen", "127.0.0.1:0"]).args(args).stdout(Stdio::piped());
+        let mut process = change(&mut command).spawn().expect("the program can be started");
+        let mut output = BufReader::new(process.stdout.take().expect("it is piped"));
+        let mut link = String::new();
+        output.read_line(&mut link).expect("the console says where it is");
+        assert!(link.starts_with("http"), "the console did not start: {link:?}");
+        Console { process, link: link.trim().to_owned(), _output: output }
+    }
+
+    /// One of both daemons; it runs with the settings of the first bed.
+    fn of_all(bed: &mut Bed, other: &Bed) -> Console {
+        side_by_side(bed, other);
+        Console::start_with(bed, &[], |command| command.env_remove("WOODWARD_SOCKET"))
+    }
+
+    /// `HOST:PORT`.
+    pub fn address(&self) -> &str {
+        let rest = self.link.split("//").nth(1).expect("a link has an address");
+        rest.split('/').next().expect("a split has a first part")
+    }
+
+    /// What proves oneself by the printed link.
+    fn key(&self) -> String {
+        format!("Authorization: Bearer {}", self.link.rsplit('=').next().expect("a key"))
+    }
+
+    fn ask(&self, request: &str, headers: &[&str], body: &str) -> Answer {
+        fetch(self.address(), request, headers, body).expect("the console answers")
+    }
+
+    fn status(&self, request: &str, headers: &[&str]) -> u16 {
+        self.ask(request, headers, "").status
+    }
+
+    /// Logs in as the page does; gives the headers that a page of that session sends.
+    fn log_in(&self, body: &str) -> [String; 2] {
+        let json = "Content-Type: application/json";
+        let answer = self.ask("POST /login", &[json], body);
+        assert_eq!(answer.status, 200, "{}", answer.body);
+        let cookie = answer.header("set-cookie");
+        assert!(cookie.contains("httponly; samesite=strict"), "{cookie}");
+        let cookie = format!("Cookie: {}", cookie.split(';').next().expect("a cookie"));
+        let session = self.ask("GET /session", &[&cookie], "").json();
+        let token = session["token"].as_str().expect("a session has a token");
+        [cookie, format!("X-Woodward-Token: {token}")]
+    }
+}
+
+/// One request with these headers; `Host` is right unless it is among them. `None`: nobody answers.
+pub fn fetch(address: &str, request: &str, headers: &[&str], body: &str) -> Option<Answer> {
+    let mut stream = TcpStream::connect(address).ok()?;
+    let mut head = format!("{request} HTTP/1.1\r\nConnection: close\r\nContent-Length: {}\r\n", body.len());
+    if !headers.iter().any(|header| header.starts_with("Host:")) {
+        head.push_str(&format!("Host: {address}\r\n"));
+    }
+    headers.iter().for_each(|header| head.push_str(&format!("{header}\r\n")));
+    write!(stream, "{head}\r\n{body}").ok()?;
+    let mut all = Vec::new();
+    stream.read_to_end(&mut all).ok()?;
+    let all = String::from_utf8_lossy(&all).into_owned();
+    let (head, body) = all.split_once("\r\n\r\n")?;
+    let status = head.split(' ').nth(1)?.parse().ok()?;
+    Some(Answer { status, head: head.to_lowercase(), body: body.to_owned() })
+}
+
+impl Drop for Console {
+    fn drop(&mut self) {
+        self.process.kill().ok();
+        self.process.wait().ok();
+    }
+}
+
+pub struct Answer {
+    pub status: u16,
+    /// In small letters.
+    head: String,
+    body: String,
+}
+
+impl Answer {
+    fn header(&self, name: &str) -> &str {
+        let prefix = format!("{name}: ");
+        self.head.lines().find_map(|line| line.strip_prefix(&prefix)).unwrap_or_else(|| panic!("no {name}"))
+    }
+
+    /// The body, whether it came in chunks or not.
+    pub fn json(&self) -> Value {
+        let from = self.body.find(['{', '[']).unwrap_or(0);
+        let to = self.body.rfind(['}', ']']).map_or(self.body.len(), |at| at + 1);
+        serde_json::from_str(&self.body[from..to]).unwrap_or_else(|error| panic!("{error}: {}", self.body))
+    }
+}
+
+/// Accounts `ana` (operator), `vic` (viewer) and `carl` (admin, by a proxy only); the passwords are their names.
+pub fn accounts(bed: &Bed) -> String {
+    let file = format!("web_accounts={}", bed.path().join("accounts").display());
+    for (name, role, more) in
+        [("ana", "operator", None), ("vic", "viewer", None), ("carl", "admin", Some("--no-password"))]
+    {
+        let mut command = bed.command();
+        command.args(["web", "--set", &file, "--add-user", name, "--role", role]).args(more);
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().expect("it starts");
+        writeln!(child.stdin.take().expect("it is piped"), "{name}").ok();
+        assert!(child.wait().expect("it ends").success());
+    }
+    file
+}
+
+fn basic(name: &str) -> String {
+    // ana:ana, vic:vic
+    let known = [("ana", "YW5hOmFuYQ=="), ("vic", "dmljOnZpYw=="), ("wrong", "YW5hOnZpYw==")];
+    let (_, both) = known.iter().find(|(known, _)| *known == name).expect("it is known");
+    format!("Authorization: Basic {both}")
+}
+
+#[test]
+fn the_link_lets_in_who_has_it_and_nobody_else() {
+    let bed = Bed::up(TREE);
+    let console = Console::start(&bed, &[]);
+    let page = console.ask("GET /", &[], "");
+    assert!(page.status == 200 && page.header("content-security-policy").contains("script-src 'self'"));
+    assert_eq!(console.status("GET /v1/status", &[]), 403);
+    assert_eq!(console.status("GET /metrics", &["Authorization: Bearer 0"]), 403);
+    let json = "Content-Type: application/json";
+    assert_eq!(console.ask("POST /login", &[json], "{\"key\":\"0\"}").status, 401);
+    assert_eq!(console.ask("GET /v1/status", &[&console.key()], "").json()[1]["path"], "t/a");
+    let key = console.link.rsplit('=').next().expect("a key");
+    let [cookie, _] = console.log_in(&format!("{{\"key\":\"{key}\"}}"));
+    assert_eq!(console.status("GET /v1/status", &[&cookie]), 200);
+    drop(console);
+    bed.stop();
+}
+
+#[test]
+fn a_role_does_what_it_may_and_the_record_says_who_it_was() {
+    let bed = Bed::up(TREE);
+    let console = Console::start(&bed, &["--set", &accounts(&bed)]);
+    let [viewer, operator] = [basic("vic"), basic("ana")];
+    assert_eq!(console.status("GET /v1/why?path=t/a", &[&viewer]), 200);
+    assert_eq!(console.status("GET /v1/why?path=t/a", &[&basic("wrong")]), 401);
+    let refused = console.ask("POST /v1/restart?path=t/b", &[&viewer], "");
+    assert_eq!(refused.status, 403);
+    assert!(
+        refused.json()["error"].as_str().is_some_and(|error| error.contains("it takes the role operator"))
+    );
+    let generation = bed.generation("t/b");
+    assert_eq!(console.status("POST /v1/restart?path=t/b&text=lenses", &[&operator]), 200);
+    assert!(bed.generation("t/b") > generation);
+    let facts = bed.ask(&["events", "--json", "t/b"]);
+    assert!(facts.contains("\"ana through ") && facts.contains("lenses"), "{facts}");
+    assert_eq!(console.status("POST /v1/apply", &[&operator]), 403);
+    // What the console does not pass on, nobody gets.
+    for request in ["POST /v1/shutdown", "GET /v1/settings", "POST /v1/restart?path=t/b&by=eve"] {
+        assert!(matches!(console.status(request, &[&operator]), 400 | 404), "{request}");
+    }
+    drop(console);
+    bed.stop();
+}
+
+#[test]
+fn a_page_from_elsewhere_neither_reads_nor_steers() {
+    let bed = Bed::up(TREE);
+    let console = Console::start(&bed, &["--set", &accounts(&bed)]);
+    let [cookie, token] = console.log_in("{\"name\":\"ana\",\"password\":\"ana\"}");
+    let restart = "POST /v1/restart?path=t/b";
+    let generation = bed.generation("t/b");
+    let own = format!("Origin: http://{}", console.address());
+    let refused: [(&str, &[&str], u16); 6] = [
+        // Its name points here.
+        ("GET /v1/status", &[&cookie, "Host: elsewhere.example"], 421),
+        ("GET /v1/status", &[&cookie, "Sec-Fetch-Site: cross-site"], 403),
+        (restart, &[&cookie, &token, "Origin: http://elsewhere.example"], 403),
+        (restart, &[&cookie, &token, "Origin: null"], 403),
+        (restart, &[&cookie, &own], 403),
+        (restart, &[&cookie, &own, "X-Woodward-Token: 0"], 403),
+    ];
+    for (request, headers, status) in refused {
+        assert_eq!(console.status(request, headers), status, "{request} {headers:?}");
+    }
+    assert_eq!(bed.generation("t/b"), generation);
+    assert_eq!(console.status(restart, &[&cookie, &token, &own]), 200);
+    assert_eq!(console.status("POST /logout", &[&cookie]), 200);
+    assert_eq!(console.status("GET /v1/status", &[&cookie]), 401);
+    drop(console);
+    bed.stop();
+}
+
+#[test]
+fn a_proxy_says_who_it_is_if_it_proves_itself() {
+    let bed = Bed::up(TREE);
+    let secret = bed.write("secret", "0123456789abcdef\n");
+    let secret = format!("web_proxy_secret={}", secret.display());
+    let args = ["--set", &accounts(&bed), "--set", "web_proxy_header=X-Remote-User", "--set", &secret];
+    let console = Console::start(&bed, &args);
+    let (carl, proof) = ("X-Remote-User: carl", "X-Woodward-Secret: 0123456789abcdef");
+    assert_eq!(console.ask("GET /session", &[carl, proof], "").json()["role"], "admin");
+    let passed_on = "Authorization: Basic Y2FybDpvdGhlcg==";
+    assert_eq!(console.status("GET /session", &[carl, proof, passed_on]), 200, "the proxy's own password");
+    for headers in [&[carl][..], &[carl, "X-Woodward-Secret: 0"], &["X-Remote-User: eve", proof]] {
+        assert_eq!(console.status("GET /session", headers), 401, "{headers:?}");
+    }
+    bed.write("secret", "\u{feff}fedcba9876543210\r\n");
+    let renewed = "X-Woodward-Secret: fedcba9876543210";
+    bed.wait("the secret that the file has now to be asked for", |_| {
+        console.status("GET /session", &[carl, renewed]) == 200
+    });
+    assert_eq!(console.status("GET /session", &[carl, proof]), 401);
+    drop(console);
+    bed.stop();
+}
+
+#[test]
+fn a_secret_of_an_environment_is_in_no_answer() {
+    let bed = Bed::up(TREE);
+    let console = Console::start(&bed, &[]);
+    let changed = TREE.replace("swordfish", "catfish");
+    bed.write("tree.toml", &changed);
+    for request in [
+        "GET /v1/show/t/a",
+        "GET /v1/why?path=t/a",
+        "GET /v1/events",
+        "GET /v1/usage",
+        "GET /changes",
+        "GET /metrics",
+        "POST /v1/apply",
+        "GET /v1/events?n=500",
+    ] {
+        let answer = console.ask(request, &[&console.key()], "");
+        assert_eq!(answer.status, 200, "{request}: {}", answer.body);
+        assert!(!answer.body.contains("fish"), "{request}: {}", answer.body);
+        let names = answer.body.contains("environment.PASSWORD");
+        assert!(names || request != "GET /changes", "{}", answer.body);
+    }
+    // A fault is said with its place; in a terminal with the line too.
+    bed.write("tree.toml", &changed.replace("{ PASSWORD", "{ 1 = 2, PASSWORD"));
+    for request in ["GET /changes", "POST /v1/apply"] {
+        let answer = console.ask(request, &[&console.key()], "");
+        assert!(answer.body.contains("tree.toml:8:"), "{request}: {}", answer.body);
+        assert!(!answer.body.contains("fish"), "{request}: {}", answer.body);
+    }
+    drop(console);
+    bed.stop();
+}
+
+/// Who asks with the settings of the first bed, and names no socket, finds both daemons.
+fn side_by_side(bed: &mut Bed, other: &Bed) {
+    let sockets = bed.path().join("sockets");
+    std::fs::create_dir(&sockets).expect("a directory");
+    for (bed, name) in [(&*bed, "t.sock"), (other, "u.sock")] {
+        std::os::unix::fs::symlink(bed.socket(), sockets.join(name)).expect("a link");
+    }
+    bed.settings(&format!("runtime_directory = \"{}\"\n", sockets.display()));
+}
+
+/// A tree with a child that says something.
+fn talks(id: &str) -> String {
+    format!(
+        "id = \"{id}\"\n[[child]]\nid = \"a\"\ncommand = [\"sh\", \"-c\", \"echo up; exec sleep 1000\"]\n"
+    )
+}
+
+#[test]
+fn who_asks_for_one_tree_changes_no_other() {
+    let (mut bed, other) = (Bed::up(&talks("t")), Bed::up(&talks("u")));
+    let console = Console::of_all(&mut bed, &other);
+    let generation = bed.generation("t/a");
+    bed.write("tree.toml", &talks("t").replace("1000", "2000"));
+    other.stop();
+    let apply = |tree: &str| console.ask(&format!("POST /v1/apply?tree={tree}"), &[&console.key()], "");
+    bed.wait("the other one to be gone", |_| apply("u").status == 400);
+    assert_eq!(bed.generation("t/a"), generation);
+    assert_eq!(apply("t").status, 200);
+    assert!(bed.generation("t/a") > generation);
+    drop(console);
+    bed.stop();
+}
+
+#[test]
+fn who_follows_several_daemons_first_reads_what_there_is_in_the_order_of_time() {
+    let (mut bed, other) = (Bed::up(&talks("t")), Bed::up(&talks("u")));
+    bed.ask(&["restart", "t/a"]);
+    let count = |bed: &Bed| bed.ask(&["events", "--json"]).lines().count();
+    let all = count(&bed) + count(&other);
+    side_by_side(&mut bed, &other);
+    let mut command = bed.command();
+    command.args(["events", "-f", "--json"]).env_remove("WOODWARD_SOCKET").stdout(Stdio::piped());
+    let mut follower = command.spawn().expect("the program can be started");
+    let lines = BufReader::new(follower.stdout.take().expect("it is piped")).lines();
+    let mut facts =
+        lines.map(|line| serde_json::from_str::<Value>(&line.expect("it goes on")).expect("a fact"));
+    let told: Vec<Value> = facts.by_ref().take(all).collect();
+    assert!(told.is_sorted_by_key(|fact| fact["at"].as_u64()), "{told:?}");
+    for (bed, path) in [(&other, "u/a"), (&bed, "t/a")] {
+        bed.ask(&["restart", path]);
+        let next = facts.by_ref().next().expect("it goes on");
+        assert_eq!(
+            (next["kind"].as_str(), next["path"].as_str()),
+            (Some("restart"), Some(path)),
+            "not twice"
+        );
+        facts.by_ref().find(|fact| fact["kind"] == "ready").expect("it goes on");
+    }
+    follower.kill().ok();
+    follower.wait().ok();
+    bed.stop();
+    other.stop();
+}
+
+#[test]
+fn what_is_asked_about_all_is_told_of_every_daemon_in_the_order_of_time() {
+    let (mut bed, other) = (Bed::up(&talks("t")), Bed::up(&talks("u")));
+    // The first daemon has the older facts and the newest.
+    bed.ask(&["restart", "t/a"]);
+    bed.wait("both to have said something", |bed| {
+        [(bed, 2), (&other, 1)].iter().all(|(bed, lines)| bed.ask(&["logs"]).lines().count() == *lines)
+    });
+    let console = Console::of_all(&mut bed, &other);
+    let key = console.key();
+    let ask = |address: &str| {
+        let answer = console.ask(&format!("GET /v1/{address}"), &[&key], "");
+        assert_eq!(answer.status, 200, "{address}: {}", answer.body);
+        let json = answer.json();
+        json.get("rows").unwrap_or(&json).as_array().expect("an array").clone()
+    };
+    let in_order = |all: &[Value]| all.is_sorted_by_key(|one| one["at"].as_u64().expect("a time"));
+    for address in ["events", "logs", "usage", "availability"] {
+        let all = ask(address);
+        for path in ["t/a", "u/a"] {
+            assert!(all.iter().any(|one| one["path"] == path), "{address}: nothing of {path}: {all:?}");
+        }
+        assert!(all[0]["at"].is_null() || in_order(&all), "{address}: {all:?}");
+    }
+    assert_eq!(ask("logs?n=1")[0]["path"], "t/a");
+    assert_eq!(ask("events?n=3").len(), 3);
+
+    let before = ask("events");
+    let mut stream = TcpStream::connect(console.address()).expect("the console listens");
+    let host = console.address();
+    write!(stream, "GET /v1/events?follow=true HTTP/1.0\r\nHost: {host}\r\n{key}\r\n\r\n")
+        .expect("it is heard");
+    let mut lines = BufReader::new(stream).lines().map(|line| line.expect("it goes on"));
+    let mut facts = lines.by_ref().skip_while(|line| !line.is_empty()).skip(1);
+    let fact = |line: String| serde_json::from_str::<Value>(&line).expect("a fact");
+    let told: Vec<Value> = facts.by_ref().take(before.len()).map(fact).collect();
+    assert_eq!(told, before);
+    for (bed, path) in [(&other, "u/a"), (&bed, "t/a")] {
+        bed.ask(&["restart", path]);
+        let ready = facts.by_ref().map(fact).find(|fact| fact["kind"] == "ready");
+        assert_eq!(ready.expect("it goes on")["path"], path);
+    }
+    drop(console);
+    bed.stop();
+    other.stop();
+}
+
+#[test]
+fn what_cannot_be_served_is_said_with_a_remedy() {
+    let bed = Bed::new();
+    let output = |args: &[&str]| {
+        let out = bed.client(&[&["web"], args].concat());
+        (out.status.code(), String::from_utf8_lossy(&out.stderr).into_owned())
+    };
+    let (code, text) = output(&["--listen", "0.0.0.0:0"]);
+    assert!(code == Some(78) && text.contains("without https") && text.contains("hint: "), "{text}");
+    let (code, text) = output(&["--listen", "8470"]);
+    assert!(code == Some(78) && text.contains("allowed: \"127.0.0.1:8470\""), "{text}");
+    let file = bed.write("accounts", "ana oprator -\nben\n");
+    let (code, text) = output(&["--set", &format!("web_accounts={}", file.display())]);
+    assert_eq!(code, Some(78));
+    assert!(
+        text.contains("accounts:1: error: unknown role \"oprator\", did you mean \"operator\"?"),
+        "{text}"
+    );
+    assert!(text.contains("accounts:2: error: "), "{text}");
+}
+
+#[test]
+fn that_the_accounts_are_gone_is_said() {
+    let bed = Bed::up(TREE);
+    let file = bed.write("accounts", "");
+    let said = std::fs::File::create(bed.path().join("said")).expect("a file");
+    let args = ["--set", &format!("web_accounts={}", file.display())];
+    let console = Console::start_with(&bed, &args, |command| command.stderr(said));
+    assert!(bed.read("said").contains("accounts has no accounts\nhint: woodward web --add-user"));
+    std::fs::remove_file(&file).expect("it was there");
+    assert_eq!(console.status("GET /v1/status", &[&basic("ana")]), 401);
+    assert!(bed.read("said").contains("accounts: No such file"), "{}", bed.read("said"));
+    drop(console);
+    bed.stop();
+}
+
+#[test]
+fn with_a_certificate_it_speaks_https_also_after_it_was_renewed() {
+    let bed = Bed::up(TREE);
+    let sh = |script: &str| {
+        let mut command = std::process::Command::new("sh");
+        command.args(["-c", script]).current_dir(bed.path()).output().expect("a shell is there")
+    };
+    let certify = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout key -out cert -days 2 \
+                   -subj /CN=localhost -addext subjectAltName=IP:127.0.0.1";
+    assert!(sh(certify).status.success());
+    let set = |key: &str, file: &str| format!("{key}={}", bed.path().join(file).display());
+    let args = ["--set", &set("web_certificate", "cert"), "--set", &set("web_key", "key")];
+    let console = Console::start(&bed, &args);
+    let url = format!("https://{}/metrics", console.address());
+    let speaks_by = |certificate: &str| {
+        let ask = format!("curl -sS --cacert {certificate} -H '{}' {url}", console.key());
+        bed.wait(&format!("https by {certificate}"), |_| {
+            String::from_utf8_lossy(&sh(&ask).stdout).contains("woodward_up 1")
+        });
+    };
+    speaks_by("cert");
+    let saved = |file: &str| bed.write(&format!("{file}.saved"), &format!("\u{feff}{}", bed.read(file)));
+    let (certificate, key) = (saved("cert"), saved("key"));
+    let args = [format!("web_certificate={}", certificate.display()), format!("web_key={}", key.display())];
+    // An editor has put a byte order mark in front.
+    drop(Console::start(&bed, &["--set", &args[0], "--set", &args[1]]));
+    // It is renewed before its key.
+    let renew = format!("cp cert old && {}", certify.replace("-keyout key", "-keyout new"));
+    assert!(sh(&renew).status.success());
+    speaks_by("old");
+    assert!(sh("mv new key").status.success());
+    speaks_by("cert");
+    drop(console);
+    bed.stop();
+}
+
+#[test]
+fn as_a_unit_it_starts_when_somebody_has_an_account() {
+    let bed = Systemd::up(TREE, |_, text| text);
+    bed.sh("systemctl start woodward");
+    bed.sh("systemctl start woodward-web; ! systemctl -q is-active woodward-web");
+    bed.sh("echo word | woodward web --add-user ana --role admin");
+    bed.sh("systemctl start woodward-web");
+    let text = bed.sh("curl -sS -u ana:word http://127.0.0.1:8470/metrics");
+    assert!(text.contains("woodward_child_up{tree=\"t\",path=\"t/a\"} 1"), "{text}");
+    bed.sh("curl -sSf -u ana:word -X POST 'http://127.0.0.1:8470/v1/restart?path=t/b'");
+}
