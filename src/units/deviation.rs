@@ -1,4 +1,4 @@
-//! What plain units cannot say: the named deviations. Each is listed in `docs/guides/systemd.md` and has a test that shows it.
+//! What plain units cannot say: the named deviations. Each is listed in `docs/reference/unit-deviations.md` and has a test that shows it.
 
 use std::fmt::{self, Display};
 
@@ -147,55 +147,63 @@ impl Deviation {
     /// What it is, in one sentence.
     pub fn means(self) -> &'static str {
         match self {
-            Deviation::StopTakesAlong => "a stop by hand stops also those that restart with it",
+            Deviation::StopTakesAlong => {
+                "Manually stopping a service also stops the services that would restart with it."
+            }
             Deviation::StopDoesNotLast => {
-                "a child that was stopped by hand starts again when a supervisor above it does"
+                "A manually stopped child starts again when a supervisor above it restarts."
             }
             Deviation::StartReachesBelow => {
-                "a start by hand of a supervisor that runs starts what is down below it"
+                "Manually starting a running supervisor also starts its stopped children."
             }
-            Deviation::ParkingDoesNotLast => "a parked child begins anew when a supervisor above it does",
+            Deviation::ParkingDoesNotLast => {
+                "A parked child starts again when a supervisor above it restarts."
+            }
             Deviation::ParkingRestartsTheGroup => {
-                "the end after which a child is parked restarts its group once more, without it"
+                "The crash that parks a child still restarts the rest of its restart group once."
             }
-            Deviation::ParkingIsNoEnd => "for auto_shutdown a parked child has not ended",
-            Deviation::NoDeadline => "a supervisor's own shutdown does not hold for what is below it",
-            Deviation::NoFailover => "a tree that has given up is not handed to another node",
-            Deviation::NoExitStatus => "the status of the essential child is nobody's",
-            Deviation::DelayIsFixed => "instances of a template restart without back-off",
+            Deviation::ParkingIsNoEnd => "A parked child does not count as exited for auto_shutdown.",
+            Deviation::NoDeadline => "A supervisor's shutdown timeout is not enforced on its children.",
+            Deviation::NoFailover => "A tree that gives up does not move to another node.",
+            Deviation::NoExitStatus => "The exit status of an essential service is not passed on.",
+            Deviation::DelayIsFixed => "Template instances restart without backoff.",
             Deviation::TimePerCommand => {
-                "each command of a start or a stop has the whole time, not all of them together"
+                "The start or stop timeout applies to each command separately, not to their total."
             }
             Deviation::ReadyByItsOwnWord => {
-                "READY=1 makes a service with a watchdog ready, whatever its condition of readiness is"
+                "A service with a watchdog becomes ready on READY=1, regardless of its readiness probe."
             }
             Deviation::NoStopCommandWhenSick => {
-                "a service that hangs gets the stop signal without its stop command"
+                "An unhealthy service receives the stop signal without its stop command being run."
             }
             Deviation::Inherit => {
-                "there is nobody whose standard input or output could be inherited: /dev/null and the journal stand in"
+                "Standard input and output cannot be inherited. /dev/null and the journal are used instead."
             }
-            Deviation::LogRotation => "a log file is not rotated",
-            Deviation::LogFile => {
-                "a log file has systemd's owner and mode, and nothing in front of its lines"
-            }
+            Deviation::LogRotation => "Log files are not rotated.",
+            Deviation::LogFile => "Log files get systemd's owner and mode, and their lines have no prefix.",
             Deviation::LogRate => {
-                "journald's limit of lines depends on the room on its disk, and holds for no file"
+                "journald scales the rate limit with its free disk space, and does not apply it to files."
             }
-            Deviation::SecretInUnit => "a value from an environment_file stands in the unit",
-            Deviation::NoGeneration => "WOODWARD_GENERATION is not set",
-            Deviation::UserManager => "a user's manager may not do it",
-            Deviation::SocketOrder => "several sockets come in any order of descriptors",
+            Deviation::SecretInUnit => "Values from an environment_file are copied into the unit.",
+            Deviation::NoGeneration => "WOODWARD_GENERATION is not set.",
+            Deviation::UserManager => {
+                "A user's systemd instance cannot change the user, raise priorities or grant capabilities."
+            }
+            Deviation::SocketOrder => "Several sockets are passed in no particular order.",
             Deviation::SocketStarts => {
-                "the sockets of a service that was stopped by hand stay open, and who connects starts it"
+                "The sockets of a manually stopped service stay open, and a connection starts the service."
             }
-            Deviation::FileWins => "an environment file that was not there goes over `environment`",
+            Deviation::FileWins => {
+                "An environment file that was missing at generation time overrides `environment`."
+            }
+            Deviation::OwnVariables => {
+                "systemd sets a few environment variables of its own for each service."
+            }
+            Deviation::OneArgument => "A template instance can have only one argument.",
             Deviation::LeftoversAsked => {
-                "what a dead main process leaves behind is asked and waited for, not killed at once"
+                "Processes left by a dead main process are signaled and waited for, not killed at once."
             }
-            Deviation::OneArgument => "an instance of a template has one argument",
-            Deviation::BackgroundLives => "what a one-shot leaves in the background goes on",
-            Deviation::OwnVariables => "systemd gives each service a few variables of its own",
+            Deviation::BackgroundLives => "Processes that a one-shot leaves in the background keep running.",
         }
     }
 

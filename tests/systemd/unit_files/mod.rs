@@ -84,10 +84,11 @@ fn what_is_found_in_the_units_of_this_machine_is_true() {
 
 #[test]
 fn every_pitfall_is_explained() {
-    let text = fs::read_to_string(crate::support::bed::repository("docs/guides/systemd.md")).expect("read");
+    let text =
+        fs::read_to_string(crate::support::bed::repository("docs/reference/unit-lints.md")).expect("read");
     let row = |p: &lint::Pitfall| format!("| `{}` | {} | {} |", p.name, p.level, p.means);
     let missing: Vec<String> = lint::all().map(row).filter(|row| !text.contains(row)).collect();
-    assert!(missing.is_empty(), "docs/guides/systemd.md lacks\n{}", missing.join("\n"));
+    assert!(missing.is_empty(), "docs/reference/unit-lints.md lacks\n{}", missing.join("\n"));
 }
 
 /// A real deployment as its people wrote it: what becomes of it, and what it implements.

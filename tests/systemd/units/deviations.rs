@@ -40,15 +40,15 @@ fn script(text: &str, keys: &str) -> String {
 
 #[test]
 fn every_deviation_has_a_row_and_a_test() {
-    let readme = fs::read_to_string(repository("docs/guides/systemd.md")).expect("it is there");
+    let readme = fs::read_to_string(repository("docs/reference/unit-deviations.md")).expect("it is there");
     let tests = fs::read_to_string(repository("tests/systemd/units/deviations.rs")).expect("it is there");
     for deviation in Deviation::ALL {
         let test = format!("deviation_{}", deviation.name().replace('-', "_"));
-        let row = format!("| `{}` | {} | `{test}` |", deviation.name(), deviation.means());
-        assert!(readme.contains(&row), "docs/guides/systemd.md has no row\n{row}");
+        let row = format!("| `{}` | {} |", deviation.name(), deviation.means());
+        assert!(readme.contains(&row), "docs/reference/unit-deviations.md has no row\n{row}");
         assert!(tests.contains(&format!("fn {test}()")), "no test {test}");
     }
-    assert_eq!(readme.matches("| `deviation_").count(), Deviation::ALL.len(), "a row for what is none");
+    assert_eq!(readme.matches("\n| `").count(), Deviation::ALL.len(), "a row names no deviation");
 }
 
 const STOPPED: &str = "! systemctl -q is-active t-a";

@@ -1,4 +1,4 @@
-//! What `systemctl` does to native units and says of them: each cell of the table in `docs/guides/systemd.md`.
+//! What `systemctl` does to native units and says of them: each cell of the table in `docs/guides/systemd-units.md`.
 
 use super::bed::Bed;
 

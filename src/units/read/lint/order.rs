@@ -8,43 +8,43 @@ use super::{Findings, Level, Pitfall};
 const ORDER_MISSING: Pitfall = Pitfall {
     name: "order-missing",
     level: Level::Warning,
-    means: "Requires=, Requisite= or BindsTo= without After=: both start at the same time, and when the other has \
-            reached its start limit, its dependents are started beside a dead provider",
+    means: "Requires=, Requisite= or BindsTo= is used without After=, so both units start at the same \
+            time. The dependent unit also starts when its dependency has hit its start limit and is down.",
     remedy: "After= the same unit",
 };
 const WANTS_UNORDERED: Pitfall = Pitfall {
     name: "wants-unordered",
     level: Level::Note,
-    means: "Wants= a service without After= or Before= it: both start at the same time",
+    means: "Wants= is used without After= or Before=, so both units start at the same time.",
     remedy: "After= the same unit, if it is needed while starting",
 };
 const AFTER_HOLE: Pitfall = Pitfall {
     name: "after-hole",
     level: Level::Warning,
-    means: "After= is not handed on through a unit that has no job: of a chain in which only the ends are restarted \
-            together, both ends stop and start at the same time",
+    means: "After= does not order units through an intermediate unit that has no job. If only the two ends \
+            of a chain restart, they stop and start at the same time.",
     remedy: "After= every earlier unit of the group, not the next one alone",
 };
 const PART_OF_HOLE: Pitfall = Pitfall {
     name: "part-of-hole",
     level: Level::Warning,
-    means: "PartOf= is not followed through a unit that is inactive: with the middle one dead, stopping the first \
-            leaves the last running",
+    means: "PartOf= does not propagate through an inactive unit. If the middle unit of a chain is down, \
+            stopping the first leaves the last running.",
     remedy: "PartOf= every unit above, not the next one alone",
 };
 const ORDER_CIRCLE: Pitfall = Pitfall {
     name: "order-circle",
     level: Level::Error,
-    means: "units that each start behind the next in a circle: systemd throws one of the jobs away, at boot a \
-            different unit each time it changes",
+    means: "The units form an ordering cycle. systemd drops one of the start jobs, and which one it drops \
+            can vary.",
     remedy: "take one After= or Before= away",
 };
 
 const NOT_PULLED: Pitfall = Pitfall {
     name: "network-not-pulled",
     level: Level::Warning,
-    means: "After=network-online.target waits for the network only if something starts that target: After= does not, and \
-            the unit begins without a network",
+    means: "After=network-online.target waits only if another dependency starts that target. Without one, \
+            the unit starts before the network is up.",
     remedy: "Wants=network-online.target beside it",
 };
 

@@ -10,104 +10,106 @@ use crate::diagnostic::Severity;
 const STOP_ZERO: Pitfall = Pitfall {
     name: "stop-timeout-zero",
     level: Level::Warning,
-    means: "TimeoutStopSec=0 is no time limit at all: a process that ignores SIGTERM holds up every restart and the \
-            shutdown of the host",
+    means: "TimeoutStopSec=0 disables the timeout. A process that ignores SIGTERM blocks every restart and \
+            the host's shutdown.",
     remedy: "a time; for killing at once KillSignal=SIGKILL with SuccessExitStatus=SIGKILL and \
              RestartForceExitStatus=SIGKILL",
 };
 const STOP_INFINITY: Pitfall = Pitfall {
     name: "stop-timeout-infinity",
     level: Level::Note,
-    means: "a stop without a time limit: a process that hangs holds up every restart that waits for it, and the \
-            shutdown of the host",
+    means: "The unit has no stop timeout. A hung process blocks every restart that waits for it, and the \
+            host's shutdown.",
     remedy: "a time after which the process may be killed",
 };
 const KILL_PROCESS: Pitfall = Pitfall {
     name: "kill-mode-process",
     level: Level::Note,
-    means: "KillMode=process leaves the other processes of the unit running after a stop or crash: the next start \
-            meets them, with their ports, locks and files",
+    means: "KillMode=process leaves the unit's other processes running after a stop or crash. They still \
+            hold their ports, locks and files at the next start.",
     remedy: "KillMode=mixed, unless they are meant to stay",
 };
 const KILL_NONE: Pitfall = Pitfall {
     name: "kill-mode-none",
     level: Level::Warning,
-    means: "KillMode=none kills nothing: after a stop or a failed start the processes run on, outside of systemd's \
-            knowledge, and the next start meets them",
+    means: "KillMode=none kills nothing. Processes keep running unsupervised after a stop or a failed \
+            start, and conflict with the next start.",
     remedy: "KillMode=mixed",
 };
 const FORKING_GUESS: Pitfall = Pitfall {
     name: "forking-without-pid-file",
     level: Level::Warning,
-    means: "Type=forking without PIDFile=: the main process is guessed, and with several processes not known at \
-            all; then its crash is not seen and not restarted",
+    means: "Type=forking is used without PIDFile=, so systemd has to guess the main process. With several \
+            processes it cannot, and a crash goes unnoticed.",
     remedy: "run it in the foreground with Type=notify or exec, or PIDFile=",
 };
 const SHELL: Pitfall = Pitfall {
     name: "shell-in-front",
     level: Level::Warning,
-    means: "the main process is a shell that waits for the program: READY=1 from the program is refused \
-            (NotifyAccess=main), and with KillMode=mixed or process SIGTERM reaches the shell alone",
+    means: "The main process is a shell that waits for the program. READY=1 from the program is rejected \
+            (NotifyAccess=main), and with KillMode=mixed or process, only the shell receives SIGTERM.",
     remedy: "exec in front of the last command",
 };
 const SIMPLE: Pitfall = Pitfall {
     name: "simple-missing-binary",
     level: Level::Note,
-    means: "with Type=simple a unit is started as soon as it is forked: those behind it start even if the program \
-            does not exist or ends at once",
+    means: "With Type=simple, the unit counts as started once it is forked. Later units start even if the \
+            program is missing or exits at once.",
     remedy: "Type=exec; Type=notify when \"started\" shall mean that it works",
 };
 const WATCHDOG: Pitfall = Pitfall {
     name: "watchdog-without-notify",
     level: Level::Warning,
-    means: "WatchdogSec= on a service that is neither of type notify nor dbus: if the program does not send WATCHDOG=1 it is \
-            killed each time the interval has passed",
+    means: "WatchdogSec= is set on a service whose type is neither notify nor dbus. Unless the program \
+            sends WATCHDOG=1, it is killed after every interval.",
     remedy: "Type=notify for a program that speaks sd_notify, else no WatchdogSec=",
 };
 const STOPS_AT_ONCE: Pitfall = Pitfall {
     name: "stop-runs-at-once",
     level: Level::Warning,
-    means: "ExecStop= of a one-shot without RemainAfterExit= runs as soon as the one-shot has done its work, and undoes it",
+    means: "A one-shot has ExecStop= but no RemainAfterExit=. ExecStop= runs as soon as the one-shot \
+            finishes and undoes its work.",
     remedy: "RemainAfterExit=yes",
 };
 const VAR_RUN: Pitfall = Pitfall {
     name: "var-run",
     level: Level::Note,
-    means: "a path below /var/run: systemd changes it to /run with a warning at each load",
+    means: "A path is below /var/run. systemd changes it to /run and logs a warning on every load.",
     remedy: "write /run",
 };
 const BARE_PROGRAM: Pitfall = Pitfall {
     name: "program-not-in-path",
     level: Level::Warning,
-    means: "a program without a slash is looked for in directories fixed when systemd was built; PATH= in \
-            Environment= changes nothing",
+    means: "A program without a slash is searched for only in systemd's built-in directories. PATH= in \
+            Environment= has no effect on the search.",
     remedy: "an absolute path, ExecSearchPath=, or /usr/bin/env in front",
 };
 const DOLLAR_LOST: Pitfall = Pitfall {
     name: "dollar-lost",
     level: Level::Warning,
-    means: "a word that begins with $ is one variable to its end: $HOME/bin is the variable \"HOME/bin\", which is \
-            not set, and the whole word is left out",
+    means: "An argument that starts with $ is read as one variable name. $HOME/bin refers to the unset \
+            variable \"HOME/bin\", so the whole argument is dropped.",
     remedy: "${NAME} inside of words",
 };
 const DOLLAR_LITERAL: Pitfall = Pitfall {
     name: "dollar-literal",
     level: Level::Warning,
-    means: "$NAME in the middle of a word stays as it is: only ${NAME} is filled in there; in Environment= nothing is",
+    means: "$NAME is not expanded in the middle of an argument; only ${NAME} is. Environment= expands \
+            neither form.",
     remedy: "${NAME}; in Environment= write the value itself",
 };
 const DOLLAR_TAKEN: Pitfall = Pitfall {
     name: "dollar-taken-from-shell",
     level: Level::Warning,
-    means: "${NAME} in a shell script of ExecStart= is filled in by systemd before the shell runs, with nothing if \
-            the unit does not set it",
+    means: "systemd expands ${NAME} in ExecStart= before the shell sees it. The result is empty unless the \
+            unit sets the variable.",
     remedy: "$${NAME}",
 };
 const PERCENT: Pitfall = Pitfall {
     name: "percent",
     level: Level::Warning,
-    means: "a % begins a specifier: date +%Y passes the directory of the unit file, and what is unknown stays only \
-            until a release gives it a meaning",
+    means: "A % starts a specifier. For example, date +%Y receives the unit file's directory. An unknown \
+            specifier may gain a meaning in a later release.",
     remedy: "%%",
 };
 

@@ -11,43 +11,46 @@ use crate::diagnostic::{Severity, nearest};
 const UNREADABLE: Pitfall = Pitfall {
     name: "unreadable",
     level: Level::Error,
-    means: "a line, word, quote or escape that systemd ignores; in a command line it refuses the unit",
+    means: "systemd cannot parse a line, word, quote or escape and ignores it. In a command line, this \
+            makes systemd reject the unit.",
     remedy: "",
 };
 const UNKNOWN_KEY: Pitfall = Pitfall {
     name: "unknown-key",
     level: Level::Error,
-    means: "a key that no release has: systemd ignores the line and says so in the journal only",
+    means: "No systemd release has this key. systemd ignores the line and reports it only in the journal.",
     remedy: "",
 };
 const WRONG_SECTION: Pitfall = Pitfall {
     name: "wrong-section",
     level: Level::Error,
-    means: "a key in a section that does not have it is ignored, such as StartLimitIntervalSec in [Service]",
+    means: "The key is in the wrong section and is ignored, for example StartLimitIntervalSec= in \
+            [Service].",
     remedy: "",
 };
 const YOUNGER_KEY: Pitfall = Pitfall {
     name: "younger-key",
     level: Level::Error,
-    means: "a key that a later release brought: this one ignores the line, and the unit runs without it",
+    means: "The key was added in a later systemd release. This release ignores it.",
     remedy: "",
 };
 const BAD_VALUE: Pitfall = Pitfall {
     name: "bad-value",
     level: Level::Error,
-    means: "a value that this release does not know: the line is ignored, and the default holds",
+    means: "This systemd release does not know the value. The line is ignored and the default applies.",
     remedy: "",
 };
 const NO_INSTANCE: Pitfall = Pitfall {
     name: "template-without-instance",
     level: Level::Warning,
-    means: "a dependency on a template takes the name of the unit that says it as the instance",
+    means: "A dependency names a template without an instance. systemd uses the dependent unit's own name \
+            as the instance.",
     remedy: "write the instance: name@instance.service, or name@%i.service in a template",
 };
 const NOBODY: Pitfall = Pitfall {
     name: "nobody",
     level: Level::Warning,
-    means: "a requirement on a unit that has no file: every start fails with \"Unit not found\"",
+    means: "A required unit has no unit file. Every start fails with \"Unit not found\".",
     remedy: "Wants= where it may be missing",
 };
 

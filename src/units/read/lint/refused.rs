@@ -10,7 +10,7 @@ use crate::diagnostic::Severity;
 const REFUSED: Pitfall = Pitfall {
     name: "refused",
     level: Level::Error,
-    means: "systemd refuses the unit: it cannot be started at all",
+    means: "systemd rejects the unit, so it cannot be started.",
     remedy: "",
 };
 

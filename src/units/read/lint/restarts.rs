@@ -9,73 +9,76 @@ use crate::diagnostic::durations::show;
 const LIMIT_AT_ONCE: Pitfall = Pitfall {
     name: "limit-at-once",
     level: Level::Note,
-    means: "restarts follow so closely that a fault of a second uses up the start limit: the unit stays failed until \
-            a person starts it",
+    means: "Restarts follow each other so quickly that a one-second fault exhausts the start limit. The \
+            unit then stays failed until it is started manually.",
     remedy: "a longer RestartSec=, or a longer StartLimitIntervalSec= with more StartLimitBurst=",
 };
 const RESTART_STORM: Pitfall = Pitfall {
     name: "restart-storm",
     level: Level::Warning,
-    means: "RestartSec=0 without a start limit: a unit that cannot start is started again and again without a pause",
+    means: "RestartSec=0 is set without a start limit. A unit that cannot start is restarted endlessly \
+            without a pause.",
     remedy: "a RestartSec= of 100ms at least",
 };
 const LIMIT_NEVER: Pitfall = Pitfall {
     name: "limit-never",
     level: Level::Warning,
-    means: "RestartSec= spreads the restarts wider than the start limit counts: it can never be reached",
+    means: "RestartSec= is so long that the start limit can never be reached.",
     remedy: "StartLimitIntervalSec= longer than RestartSec= times StartLimitBurst=",
 };
 const ON_FAILURE_NEVER: Pitfall = Pitfall {
     name: "on-failure-never",
     level: Level::Warning,
-    means: "before systemd 254 OnFailure= is triggered only when restarts have come to an end; with a limit that \
-            cannot be reached it never is",
+    means: "Before systemd 254, OnFailure= triggers only when restarts stop. This unit's start limit \
+            cannot be reached, so it never triggers.",
     remedy: "a start limit that is reached, or ExecStopPost= that looks at $SERVICE_RESULT",
 };
 const ON_FAILURE_OFTEN: Pitfall = Pitfall {
     name: "on-failure-each-crash",
     level: Level::Note,
-    means: "from systemd 254 on OnFailure= is triggered at every crash that is restarted, and again at the start \
-            limit; before, at the limit alone",
+    means: "Since systemd 254, OnFailure= triggers on every crash and again at the start limit. Earlier \
+            releases trigger it only at the limit.",
     remedy: "RestartMode=direct, or the hook on a unit without Restart=",
 };
 const ON_SUCCESS_OFTEN: Pitfall = Pitfall {
     name: "on-success-each-restart",
     level: Level::Note,
-    means: "systemd 252 triggers OnSuccess= at systemctl stop and at the restart of a crashed unit as well",
+    means: "systemd 252 also triggers OnSuccess= on systemctl stop and when a crashed unit is restarted.",
     remedy: "ask for $MONITOR_EXIT_STATUS in the hook",
 };
 const REMAINS: Pitfall = Pitfall {
     name: "remains-instead-of-restart",
     level: Level::Warning,
-    means: "RemainAfterExit= with Restart=: after a clean end the unit is active (exited) and is never restarted",
+    means: "RemainAfterExit= is combined with Restart=. After a clean exit, the unit stays active (exited) \
+            and is never restarted.",
     remedy: "RemainAfterExit=no, unless Type=oneshot",
 };
 const TIMER_ONCE: Pitfall = Pitfall {
     name: "triggered-once",
     level: Level::Warning,
-    means: "a timer or path starts a unit that is not active: with RemainAfterExit= it is active for ever, so it is \
-            started once and never again",
+    means: "A timer or path unit can start only an inactive unit. With RemainAfterExit=, the unit stays \
+            active and is triggered only once.",
     remedy: "RemainAfterExit=no",
 };
 const KILL_SIGNAL: Pitfall = Pitfall {
     name: "kill-signal-incomplete",
     level: Level::Warning,
-    means: "KillSignal=SIGKILL alone leaves the unit failed after each stop; with SuccessExitStatus=SIGKILL alone a \
-            crash by SIGKILL is no longer restarted",
+    means: "KillSignal=SIGKILL alone leaves the unit failed after every stop. Adding only \
+            SuccessExitStatus=SIGKILL prevents the restart after a crash by SIGKILL.",
     remedy: "KillSignal=SIGKILL with SuccessExitStatus=SIGKILL and RestartForceExitStatus=SIGKILL",
 };
 const STEPS_ALONE: Pitfall = Pitfall {
     name: "steps-alone",
     level: Level::Error,
-    means: "RestartSteps= and RestartMaxDelaySec= only work together: one alone is ignored, the delay does not grow",
+    means: "RestartSteps= and RestartMaxDelaySec= work only together. Either one alone is ignored, and the \
+            delay does not grow.",
     remedy: "both, or none",
 };
 const OLD_LIMIT: Pitfall = Pitfall {
     name: "limit-in-service",
     level: Level::Note,
-    means: "StartLimitBurst= and StartLimitInterval= are still read in [Service], StartLimitIntervalSec= is not: a \
-            line moved or renamed by half is lost",
+    means: "StartLimitBurst= and StartLimitInterval= still work in [Service], but StartLimitIntervalSec= \
+            does not. Renaming the key without moving it to [Unit] disables it.",
     remedy: "[Unit] StartLimitIntervalSec= and StartLimitBurst=",
 };
 

@@ -8,8 +8,8 @@ use crate::diagnostic::Severity;
 const SHELL_SYNTAX: Pitfall = Pitfall {
     name: "shell-syntax",
     level: Level::Warning,
-    means: "a command line is no script: >, |, &&, &, #, *, $(...) and ${NAME:-default} are handed to the program as they \
-            stand",
+    means: "A command line is not a shell script. Shell syntax such as pipes, >, &&, &, #, *, $(...) and \
+            ${NAME:-default} is passed to the program literally.",
     remedy: "/bin/sh -c '...' around the whole line",
 };
 

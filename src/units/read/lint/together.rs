@@ -11,76 +11,78 @@ use super::{Findings, Level, Pitfall};
 const BINDS_TO_LOSES: Pitfall = Pitfall {
     name: "binds-to-loses",
     level: Level::Warning,
-    means: "BindsTo= a unit that systemd restarts after a delay (100ms by default): at each of its crashes the \
-            dependent is stopped and never comes back, whatever its own Restart= says",
+    means: "BindsTo= names a unit that systemd restarts after a delay (100ms by default). When that unit \
+            crashes, the dependent unit is stopped and stays down, regardless of its own Restart=.",
     remedy: "PartOf= and After=, with Wants= to pull it in: the restart is then passed on",
 };
 const STOP_PROPAGATED_LOSES: Pitfall = Pitfall {
     name: "stop-propagated-loses",
     level: Level::Warning,
-    means: "StopPropagatedFrom= a unit that systemd restarts: the dependent is stopped at each crash and stays dead",
+    means: "StopPropagatedFrom= names a unit that systemd restarts. When that unit crashes, the dependent \
+            unit is stopped and stays down.",
     remedy: "PartOf=, unless it is meant to end with it",
 };
 const REQUIRES_FIRST_FAILURE: Pitfall = Pitfall {
     name: "requires-first-failure",
     level: Level::Warning,
-    means: "Requires= and After= a unit that fails its first start and then comes up by its Restart=: the waiting \
-            dependent has failed with \"dependency\" and is never started",
+    means: "Requires= and After= name a unit that may fail its first start and recover through Restart=. \
+            The dependent unit then fails with \"dependency\" and is never started.",
     remedy: "Wants= and After=; or, from systemd 254 on, RestartMode=direct in the other unit",
 };
 const LIMIT_EATEN: Pitfall = Pitfall {
     name: "limit-eaten",
     level: Level::Warning,
-    means: "restarts passed on by PartOf=, Requires= or BindsTo= use up the dependent's own start limit: it ends in \
-            start-limit-hit without ever having crashed",
+    means: "Restarts propagated by PartOf=, Requires= or BindsTo= count toward the dependent unit's start \
+            limit. It can fail with start-limit-hit without ever crashing.",
     remedy: "StartLimitIntervalSec=0 in the dependent",
 };
 const LIMIT_UNPINNED: Pitfall = Pitfall {
     name: "limit-unpinned",
     level: Level::Warning,
-    means: "a start limit on a unit that nothing refers to and systemd does not restart: the unit is unloaded when \
-            it ends, its count with it, and the limit never strikes",
+    means: "The start limit has no effect, because no other unit refers to this one and systemd does not \
+            restart it. The unit is unloaded when it exits, which resets the count.",
     remedy: "Wants= or After= this unit from one that stays loaded",
 };
 const DIRECT_KEEPS: Pitfall = Pitfall {
     name: "direct-keeps-dependents",
     level: Level::Warning,
-    means: "RestartMode=direct passes no restart on: PartOf=, Requires= and BindsTo= dependents run on with a \
-            provider that was replaced",
+    means: "RestartMode=direct does not propagate restarts. Units linked by PartOf=, Requires= or BindsTo= \
+            keep running while their dependency is replaced.",
     remedy: "RestartMode=normal where dependents must follow",
 };
 const UPHOLDS_UNDOES_STOP: Pitfall = Pitfall {
     name: "upholds-undoes-stop",
     level: Level::Note,
-    means: "Upholds= starts the other unit again whenever it is down: systemctl stop is undone at once",
+    means: "Upholds= starts the other unit whenever it is down, so systemctl stop is undone at once.",
     remedy: "stop the unit that says Upholds= as well, or Wants= and Restart=",
 };
 const STOPS_UNNEEDED: Pitfall = Pitfall {
     name: "stops-unneeded",
     level: Level::Warning,
-    means: "StopWhenUnneeded= on a unit that no other wants or requires: it is stopped as soon as it is started",
+    means: "StopWhenUnneeded= is set, but no other unit wants or requires this one. It is stopped as soon \
+            as it starts.",
     remedy: "Wants= it from the unit that needs it; [Install] alone does so only while it is enabled",
 };
 
 const BINDS_TO_ENDED: Pitfall = Pitfall {
     name: "binds-to-ended",
     level: Level::Warning,
-    means: "BindsTo= or Requisite= a one-shot without RemainAfterExit=: it has ended when its dependent would start, and \
-            the dependent never comes up",
+    means: "BindsTo= or Requisite= names a one-shot without RemainAfterExit=. The one-shot is inactive \
+            again by the time the dependent unit would start, so that unit never starts.",
     remedy: "RemainAfterExit=yes in the one-shot, or Requires= and After=",
 };
 const DIRECTORY_SHARED: Pitfall = Pitfall {
     name: "runtime-directory-shared",
     level: Level::Warning,
-    means: "two services with the same RuntimeDirectory=: when one of them stops or restarts, systemd removes the \
-            directory with what the other has in it",
+    means: "Two services have the same RuntimeDirectory=. When one stops or restarts, systemd deletes the \
+            directory, including the other service's files.",
     remedy: "a directory for each, or RuntimeDirectoryPreserve=yes in both",
 };
 const RESTARTS_ALL: Pitfall = Pitfall {
     name: "target-restarts-all",
     level: Level::Warning,
-    means: "a target that Requires= a service is restarted with it after a crash, and with the target all that is PartOf= \
-            it: a crash of one restarts the others",
+    means: "A target Requires= a service, so it restarts when that service crashes. All units that are \
+            PartOf= the target then restart too.",
     remedy: "Wants= in the target",
 };
 

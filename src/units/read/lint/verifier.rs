@@ -7,25 +7,27 @@ use crate::diagnostic::{Diagnostic, Place, Severity};
 const REFUSES: Pitfall = Pitfall {
     name: "verifier",
     level: Level::Error,
-    means: "systemd-analyze verify, where there is one, says that systemd refuses the unit or ignores a line of it",
+    means: "systemd-analyze verify, if it is installed, reports that systemd rejects the unit or ignores a \
+            line.",
     remedy: "",
 };
 const WARNS: Pitfall = Pitfall {
     name: "verifier-warns",
     level: Level::Note,
-    means: "systemd-analyze verify advises against it",
+    means: "systemd-analyze verify prints a warning about the unit.",
     remedy: "",
 };
 const NO_PROGRAM: Pitfall = Pitfall {
     name: "program-missing",
     level: Level::Warning,
-    means: "an installed unit executes what this host does not have: every start fails with 203/EXEC",
+    means: "An installed unit runs a program that is missing on this host. Every start fails with \
+            203/EXEC.",
     remedy: "",
 };
 const NO_PROGRAM_HERE: Pitfall = Pitfall {
     name: "program-elsewhere",
     level: Level::Note,
-    means: "a unit that lies in no directory of systemd executes what this host does not have",
+    means: "A unit file outside systemd's directories runs a program that is missing on this host.",
     remedy: "install the program before the unit",
 };
 
