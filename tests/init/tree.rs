@@ -278,7 +278,7 @@ fn sigterm_in_the_first_milliseconds_ends_a_tree_too() {
         let program = bed::program();
         let link = format!("/proc/{}/exe", init.pid());
         until("the program to be executed", || (fs::read_link(&link).ok()? == program).then_some(()));
-        sleep(Duration::from_micros(400 * delay));
+        std::thread::sleep(std::time::Duration::from_micros(400 * delay));
         init.signal(libc::SIGTERM);
         // Before its first instructions block signals, it is any process. Later it is stopped before or after its
         // service has begun to listen.
