@@ -4,7 +4,7 @@
 //! the next ten minutes is gathered and told together: a mailbox is not filled by a service that comes and goes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use serde_json::json;
@@ -16,14 +16,18 @@ use tokio::time::{Instant, sleep_until};
 use super::notification::{Notification, one_line};
 use super::{Post, REPEAT_AFTER};
 use crate::os::clock;
+use crate::record::condition::{self, Condition};
 use crate::record::fact::FactLine;
 use crate::record::kinds::FactKind;
 use crate::record::{Record, format, kinds};
+use crate::runtime::Handle;
 
 /// One incident is over after this time, mostly.
 const INCIDENT_TIME: Duration = Duration::from_secs(3);
 /// So often within [`REPEAT_AFTER`] a service may fail its checks before a person is told.
 const MAX_FAILED_CHECKS: usize = 3;
+/// After a failure, the supervisor has this long to decide before the condition of the service is read.
+const DECISION_TIME: Duration = Duration::from_secs(1);
 /// A message names so many events.
 const MAX_EVENTS: usize = 40;
 /// What is older and was not told is of a time when nobody was to be told.
@@ -36,6 +40,7 @@ pub struct Watch {
     task: JoinHandle<(Post, Gathered)>,
     record: Record,
     end: tokio::sync::oneshot::Sender<()>,
+    runtime: Arc<OnceLock<Handle>>,
 }
 
 impl Watch {
@@ -45,12 +50,17 @@ impl Watch {
         let (end, ended) = tokio::sync::oneshot::channel();
         let facts = record.follow_facts();
         let mut gathered = Gathered::begin(&record, clustered);
-        let own = record.clone();
+        let (own, runtime) = (record.clone(), gathered.runtime.clone());
         let task = tokio::spawn(async move {
             gathered.read(&post, facts, &own, ended).await;
             (post, gathered)
         });
-        Watch { task, record, end }
+        Watch { task, record, end, runtime }
+    }
+
+    /// Lets the watch read conditions, so that it also reports failed services for which no `parked` event exists.
+    pub fn observe(&self, runtime: &Handle) {
+        self.runtime.get_or_init(|| runtime.clone());
     }
 
     /// The daemon ends: what has happened until now is told, if that can be done soon.
@@ -78,6 +88,11 @@ struct Gathered {
     down: BTreeSet<String>,
     /// When each failed its checks.
     sick: BTreeMap<String, Vec<u64>>,
+    runtime: Arc<OnceLock<Handle>>,
+    /// The services that have just failed, with the time of the failure.
+    suspects: BTreeMap<String, u64>,
+    /// When their conditions are read.
+    check: Option<Instant>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -130,6 +145,7 @@ impl Gathered {
                 },
                 _ = &mut ended => break,
                 () = sleep_until(due), if self.due.is_some() => self.tell(post),
+                () = sleep_until(self.check.unwrap_or(due)), if self.check.is_some() => self.check_suspects(),
                 () = post.settled(), if self.underway.is_some() => {
                     self.underway.take().into_iter().for_each(|last| record.set_told(last));
                 }
@@ -146,7 +162,40 @@ impl Gathered {
             return;
         }
         self.heard = fact.seq;
-        let Some(event) = self.event(fact) else { return };
+        let has_failed = match fact.kind() {
+            FactKind::Ended => {
+                !fact.flag("asked") || matches!(fact.word("reason"), Some("sick" | "not_ready"))
+            }
+            kind => kind == FactKind::StartFailed,
+        };
+        if has_failed {
+            self.suspects.insert(fact.path.clone(), fact.at);
+            self.check.get_or_insert_with(|| Instant::now() + DECISION_TIME);
+        }
+        if let Some(event) = self.event(fact) {
+            self.add(event);
+        }
+    }
+
+    /// Reports the suspects that stay down. A failure that took its supervisor down is reported for the supervisor.
+    fn check_suspects(&mut self) {
+        self.check = None;
+        let suspects = std::mem::take(&mut self.suspects);
+        let Some(conditions) = self.runtime.get().map(Handle::conditions) else { return };
+        let failed =
+            |path: &str| conditions.at(path).filter(|verdict| verdict.condition == Condition::Failed);
+        for (path, at) in suspects {
+            if let Some(verdict) = failed(&path)
+                && format::parent(&path).is_some_and(|supervisor| failed(supervisor).is_none())
+                && self.down.insert(path.clone())
+            {
+                let what = format!("{path} has failed. {}", verdict.reason);
+                self.add(Event { at, path, kind: FactKind::Ended.name().to_owned(), what, grave: true });
+            }
+        }
+    }
+
+    fn add(&mut self, event: Event) {
         self.events.push(event);
         let now = Instant::now();
         let quiet = self.sent.map_or(now, |sent| sent + REPEAT_AFTER);
@@ -157,11 +206,8 @@ impl Gathered {
     fn event(&mut self, fact: &FactLine) -> Option<Event> {
         let path = &fact.path;
         let (what, grave) = match fact.kind() {
-            FactKind::TreeEnded if self.clustered || fact.word("how") == Some("stopped") => return None,
-            FactKind::TreeEnded if fact.word("how") == Some("shutdown") => return None,
-            // Its essential child has done its work, and the tree is over with it.
-            FactKind::TreeEnded if fact.number("exit_code") == Some(0) => return None,
-            FactKind::TreeEnded => (format!("{path} gave up: {}", fact.outcome()), true),
+            FactKind::TreeEnded if self.clustered => return None,
+            FactKind::TreeEnded => (format!("{path} gave up: {}", condition::cause_of_end(fact)?), true),
             FactKind::Parked => {
                 self.down.insert(path.clone());
                 (format!("{path} is parked: {}", fact.text), true)

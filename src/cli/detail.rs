@@ -5,6 +5,7 @@ use super::style::{Style, WIDTH, blanks, wrap};
 use crate::control::message::{Run, Shown};
 use crate::diagnostic::durations::lasted;
 use crate::record::Line;
+use crate::record::condition::{Condition, Status, Verdict};
 use crate::record::format::{self, leaf};
 use crate::runtime::view::{Kind, Row, State};
 
@@ -23,11 +24,12 @@ pub struct Looks {
 const VALUE: usize = 14;
 
 /// The details. `subtree` is the page of a supervisor, empty for a worker.
-pub fn detail(shown: &Shown, subtree: &str, looks: Looks) -> String {
+pub fn detail(shown: &Shown, verdict: &Verdict, subtree: &str, looks: Looks) -> String {
     let Some(row) = shown.rows.first() else {
-        return format!("{}: not there now; a temporary child is forgotten when it ends\n", shown.path);
+        return format!("{}: not present; a temporary service is removed once it has finished\n", shown.path);
     };
-    let mut out = if subtree.is_empty() { head(row, looks) } else { format!("{subtree}\n") };
+    let mut out =
+        if subtree.is_empty() { head(Status { row, verdict }, looks) } else { format!("{subtree}\n") };
     let style = looks.style;
     let mut key = |name: &str, value: &str| {
         for (at, line) in wrap(&style.text(value), WIDTH - 1 - VALUE).iter().enumerate() {
@@ -35,6 +37,10 @@ pub fn detail(shown: &Shown, subtree: &str, looks: Looks) -> String {
             out.push_str(&format!("  {name:<width$}{line}\n", width = VALUE - 2));
         }
     };
+    match verdict.condition {
+        Condition::Healthy => key("condition", verdict.condition.name()),
+        condition => key("condition", &format!("{}: {}", condition.name(), page::clause(&verdict.reason))),
+    }
     if let Some(text) = &shown.description {
         key("description", text);
     }
@@ -51,7 +57,7 @@ pub fn detail(shown: &Shown, subtree: &str, looks: Looks) -> String {
         key("health", &health.now().words((looks.zone)(looks.now)));
     }
     if let Some(memory) = shown.memory {
-        let of = if memory.group { "its control group" } else { "its main process (PSS)" };
+        let of = if memory.group { "whole cgroup" } else { "all processes (PSS)" };
         key("memory", &format!("{}, {of}", size(memory.bytes)));
     }
     if let Some(text) = &row.status_text {
@@ -65,8 +71,9 @@ pub fn detail(shown: &Shown, subtree: &str, looks: Looks) -> String {
     out
 }
 
-/// `! acs/manager: parked, again in 3m: exit 1, 4 times in 10m; for 12m`
-fn head(row: &Row, looks: Looks) -> String {
+/// `! acs/manager: parked, retry in 3m: exit 1, 4 times in 10m; for 12m`
+fn head(status: Status<'_>, looks: Looks) -> String {
+    let row = status.row;
     let since = format::from_rfc3339(&row.since).unwrap_or(looks.now);
     let time = lasted(looks.now.saturating_sub(since));
     let reason = page::reason(row, looks.now, (looks.zone)(looks.now));
@@ -78,7 +85,7 @@ fn head(row: &Row, looks: Looks) -> String {
             format!("{reason}; for {time}")
         }
     };
-    let (mark, colour) = page::marked(row, looks.style);
+    let (mark, colour) = page::marked(status, looks.style);
     let text = looks.style.text(&format!("{}: {text}", row.path));
     let mut out = String::new();
     for (at, line) in wrap(&text, WIDTH - 3).iter().enumerate() {
@@ -126,8 +133,8 @@ fn runs(runs: &[Run], looks: Looks) -> String {
         let time = lasted(run.ended.unwrap_or(looks.now).saturating_sub(run.started));
         let how = match (&run.how, run.ended) {
             (Some(how), _) => how.as_str(),
-            (None, Some(_)) => "ended",
-            (None, None) => "runs",
+            (None, Some(_)) => "exited",
+            (None, None) => "running",
         };
         for (at, line) in wrap(&looks.style.text(how), WIDTH - 1 - 33).iter().enumerate() {
             match at {
@@ -238,9 +245,10 @@ mod tests {
     #[test]
     fn a_child_in_full() {
         let looks = Looks { now: NOW, zone: |_| 0, style: Style::plain(true) };
-        insta::assert_snapshot!(detail(&shown_manager(), "", looks), @r#"
+        insta::assert_snapshot!(detail(&shown_manager(), &Verdict::new(Condition::Starting, "It is starting."), "", looks), @r#"
     ~ acs/manager: starting, 2 of 50s: "Manager Application initialized"; for 2s
 
+      condition   starting: it is starting
       description The ACS manager
       pid         91310, generation 7
       command     maciManagerJ -n 'a b'
@@ -250,12 +258,12 @@ mod tests {
       shutdown    10s
       health      5 of 7; last failure 03:13:19: tcp 127.0.0.1:3210: connection
                   refused
-      memory      12.3M, its control group
+      memory      12.3M, whole cgroup
       restarts    1
 
     last runs:
       2026-11-20 02:13:20        1d  SIGKILL, not sent by woodward
-      2026-11-21 03:13:18        2s  runs
+      2026-11-21 03:13:18        2s  running
 
     last lines (woodward logs acs/manager):
       03:13:18 reading /alma/ACS

@@ -1,7 +1,6 @@
 //! `woodward is-up`.
 
 use std::collections::{HashMap, HashSet};
-use std::iter::successors;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -10,81 +9,106 @@ use woodward_engine::Time;
 use super::last::{self, Last};
 use super::page;
 use super::style::Style;
-use super::target::Target;
+use super::target::{self, Target};
 use crate::control::client::{Client, encode};
 use crate::control::message::{Problem, Up};
 use crate::control::resolve::listed;
 use crate::diagnostic::durations::lasted;
 use crate::diagnostic::quantities;
 use crate::os::clock;
-use crate::record::format::parent;
-use crate::record::kinds::FactKind;
+use crate::record::condition::{Condition, Report, Status};
+use crate::record::format::{from_rfc3339, is_within, parent};
 use crate::report::{self, Code, Failure};
 use crate::runtime::view::{Row, State};
 
 /// Between two questions while waiting.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Between two looks at whether it waits in vain.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// A daemon that is replaced or started again is back within this time.
 const MAX_DAEMON_ABSENCE: Duration = Duration::from_secs(5);
 
-/// Says by its exit code whether everything is up or done
+/// Exit with 0 if every service is up or has completed
 #[derive(clap::Args)]
 pub struct Args {
-    /// A child or subtree [default: everything]
+    /// A service or supervisor [default: everything]
     path: Option<String>,
-    /// Wait so long for it, and for a daemon, e.g. 30s
+    /// Wait up to this long for it and for a daemon, e.g. 30s
     #[arg(long, value_name = "TIME", value_parser = quantities::duration)]
     wait: Option<Duration>,
-    /// Say what is not up, as an object
+    /// Print what is not up as a JSON object
     #[arg(long)]
     json: bool,
     #[command(flatten)]
     target: Target,
 }
 
-/// Asks until it is, the time is over, or it would wait in vain.
+/// Polls until everything is up, the time is over, or waiting is pointless.
 pub fn run(args: Args) -> ExitCode {
-    report::end(wait(args.path.as_deref(), args.wait.unwrap_or_default(), &args.target, || false).map(|up| {
+    let (path, time) = (args.path.as_deref(), args.wait.unwrap_or_default());
+    let retries_until = clock::wall().saturating_add(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+    let found = poll(path, time, retries_until, &args.target, || false).map_err(|failure| {
+        // If other daemons answer, the path of a tree whose daemon has exited is reported as a usage error.
+        let is_absent = matches!(failure.code, Code::NoDaemon | Code::Usage);
+        is_absent.then(|| gave_up(path, &args.target)).flatten().unwrap_or(failure)
+    });
+    report::end(found.map(|mut found| {
+        if path.is_none() {
+            found.add_failed_trees(&args.target);
+        }
         if args.json
-            && let Ok(text) = serde_json::to_string(&up.up)
+            && let Ok(text) = serde_json::to_string(&found.up)
         {
             report::print(&(text + "\n"));
-        } else if let Some(failure) = up.failure() {
+        } else if let Some(failure) = found.failure() {
             failure.report();
         }
-        if up.up.up { Code::Done } else { Code::Failed }
+        if found.up.up { Code::Done } else { Code::Failed }
     }))
 }
 
-/// What is up, and the rows of what is not.
+/// What is up, and why the rest is not.
 pub(super) struct Found {
     pub up: Up,
-    rows: Vec<Row>,
-    /// Those of them that are started when it is their turn: a supervisor above is on its way.
-    coming: HashSet<String>,
+    /// The trees in which something is missing.
+    report: Report,
+    /// The ids of the running trees.
+    trees: Vec<String>,
 }
 
-/// Waits until everything at and below `path` is up, at most `time`; less if nothing will come of it, or `is_over` says so.
+/// Waits at most `time` until everything at and below `path` is up. Returns earlier if something has failed or was stopped,
+/// or if `is_over` returns true.
 pub(super) fn wait(
     path: Option<&str>,
     time: Duration,
+    target: &Target,
+    is_over: impl FnMut() -> bool,
+) -> Result<Found, Failure> {
+    poll(path, time, 0, target, is_over)
+}
+
+/// Like [`wait`], but also waits for retries of parked services and for holds that end before `retries_until`, which is in
+/// milliseconds since 1970.
+fn poll(
+    path: Option<&str>,
+    time: Duration,
+    retries_until: u64,
     target: &Target,
     mut is_over: impl FnMut() -> bool,
 ) -> Result<Found, Failure> {
     let begin = clock::now();
     let end = begin + time;
-    let mut vain = Vain { seen: false, since: begin, looked: begin, stuck: Vec::new() };
+    let mut progress =
+        Progress { seen: false, since: begin, looked: begin, stuck: Vec::new(), retries_until };
     loop {
         let now = clock::now();
-        let answer = ask(path, target, now >= end || now >= vain.looked + PROGRESS_INTERVAL);
+        let answer = ask(path, target, now >= end || now >= progress.looked + PROGRESS_INTERVAL);
         let over = match &answer {
-            Ok(found) => found.up.up || vain.is_stuck(found, now),
-            // While it starts there may be no daemon yet, and no such path yet.
+            Ok(found) => found.up.up || progress.is_stuck(found, now),
+            // While woodward starts there may be no daemon yet, and no such path yet.
             Err(failure) if failure.code == Code::NotPermitted => true,
             Err(failure) if failure.code == Code::NoDaemon && time > Duration::ZERO => {
-                if let Some(ended) = vain.has_ended(path, target, now) {
+                if let Some(ended) = progress.has_ended(path, target, now) {
                     return Err(ended);
                 }
                 false
@@ -98,33 +122,49 @@ pub(super) fn wait(
     }
 }
 
-/// Whether there is anything to wait for.
-struct Vain {
-    /// A daemon has answered.
+/// Tracks whether there is still anything to wait for.
+struct Progress {
+    /// Whether a daemon has answered at all.
     seen: bool,
-    /// Since when none does.
+    /// When a daemon last answered.
     since: Time,
-    /// When it was looked last.
+    /// When progress was last checked.
     looked: Time,
-    /// What nobody but a person would start, at that time.
+    /// The paths and generations that were down for good at that check.
     stuck: Vec<(String, u64)>,
+    retries_until: u64,
 }
 
-impl Vain {
-    /// Something is down, and stays so until a person starts it: at two looks, as somebody may just be starting it.
+impl Progress {
+    /// Returns whether something was failed or stopped at two checks in a row. One check is not enough, because an operator
+    /// may be starting it right now.
     fn is_stuck(&mut self, found: &Found, now: Time) -> bool {
         (self.seen, self.since) = (true, now);
         if now < self.looked + PROGRESS_INTERVAL {
             return false;
         }
-        let stays = |row: &&Row| match row.state {
-            State::Stopped => !found.coming.contains(&row.path),
-            State::Parked => row.next.is_none(),
-            State::Backoff => row.held.as_ref().is_some_and(|held| held.until.is_none()),
-            _ => false,
+        let is_due = |at: &Option<String>| {
+            at.as_deref().and_then(from_rfc3339).is_some_and(|at| at <= self.retries_until)
         };
-        let stuck = found.rows.iter().filter(stays).map(|row| (row.path.clone(), row.generation)).collect();
-        let before = std::mem::replace(&mut self.stuck, stuck);
+        let comes_back = |row: &&Row| {
+            row.state == State::Parked && is_due(&row.next)
+                || row.held.as_ref().is_some_and(|held| is_due(&held.until))
+        };
+        let returning: Vec<&Row> = found.report.rows.iter().filter(comes_back).collect();
+        let stays_down = |Status { row, verdict }: &Status<'_>| match row.state {
+            // It may be started again once it has stopped.
+            State::Stopping => false,
+            State::Waiting if !returning.is_empty() => false,
+            State::Backoff => row.held.is_some() && !comes_back(row),
+            _ => {
+                verdict.condition.stays_down()
+                    && !returning.iter().any(|above| is_within(&row.path, &above.path))
+            }
+        };
+        let stuck =
+            found.missing().filter(stays_down).map(|status| (status.row.path.clone(), status.row.generation));
+        let stuck: Vec<_> = stuck.collect();
+        let before: HashSet<_> = std::mem::replace(&mut self.stuck, stuck).into_iter().collect();
         self.looked = now;
         self.stuck.iter().any(|row| before.contains(row))
     }
@@ -136,26 +176,11 @@ impl Vain {
             return None;
         }
         self.looked = now;
-        let wall = clock::wall();
-        let booted = wall.saturating_sub(clock::lasting().0);
-        let root = path.and_then(|path| path.trim_matches('/').split('/').next());
-        let known = last::known(None, target.is_settled());
-        let gave_up = known.iter().filter(|last| last.seen >= booted).find_map(|last| {
-            let end = last.all.iter().rev().take_while(|fact| !fact.is(FactKind::DaemonStarted));
-            let end = end
-                .filter(|fact| fact.is(FactKind::TreeEnded))
-                .find(|fact| fact.word("how") != Some("stopped"))?;
-            let meant = path.is_none() || root == Some(&end.path) || is_named(last, path?);
-            meant.then(|| (end.path.clone(), end.outcome().to_owned(), wall.saturating_sub(end.at)))
-        });
         let away = now >= self.since + MAX_DAEMON_ABSENCE;
-        match gave_up {
-            Some((tree, why, ago)) if self.seen || away => {
-                let message = format!("cannot wait for {tree}: {why}, {} ago", lasted(ago));
-                Some(Failure::new(Code::NoDaemon, message).hint(format!("woodward why {tree}")))
-            }
+        match gave_up(path, target) {
+            Some(failure) if self.seen || away => Some(failure),
             None if self.seen && away => {
-                let message = "cannot wait any longer: woodward has ended";
+                let message = "cannot wait any longer: woodward has exited";
                 Some(Failure::new(Code::NoDaemon, message).hint("woodward status"))
             }
             _ => None,
@@ -163,8 +188,25 @@ impl Vain {
     }
 }
 
-fn is_named(last: &Last, path: &str) -> bool {
-    last::locate(std::slice::from_ref(last), path).is_ok()
+/// Returns the trees that gave up since this host booted and are not among `running`.
+fn failed_since_boot(target: &Target, running: &[String]) -> Vec<Last> {
+    let booted = clock::wall().saturating_sub(clock::lasting().0);
+    let mut trees = last::not_running(&target::host(), None, target.is_settled(), running);
+    trees.retain(|last| last.seen >= booted && last.report().condition() == Condition::Failed);
+    trees
+}
+
+/// Returns the error to report if `path` belongs to a tree that gave up and whose daemon has exited.
+fn gave_up(path: Option<&str>, target: &Target) -> Option<Failure> {
+    let is_meant =
+        |last: &&Last| path.is_none_or(|path| last::locate(std::slice::from_ref(last), path).is_ok());
+    let trees = failed_since_boot(target, &[]);
+    let last = trees.iter().find(is_meant)?;
+    let report = last.report();
+    let root = report.iter().next()?;
+    let (tree, ago) = (&root.row.path, lasted(clock::wall().saturating_sub(last.end()?.at)));
+    let message = format!("cannot reach {tree}: {}, {ago} ago", page::clause(&root.verdict.reason));
+    Some(Failure::new(Code::NoDaemon, message).hint(format!("woodward why {tree}")))
 }
 
 /// `told`: with the rows of what is not up.
@@ -177,23 +219,15 @@ fn ask(path: Option<&str>, target: &Target, told: bool) -> Result<Found, Failure
         }
         None => client.endpoints().iter().map(|endpoint| (endpoint, "/v1/up".to_owned())).collect(),
     };
-    let mut found =
-        Found { up: Up { up: true, missing: Vec::new() }, rows: Vec::new(), coming: HashSet::new() };
+    let trees = client.endpoints().iter().flat_map(|endpoint| endpoint.daemon.trees.clone()).collect();
+    let mut found = Found { up: Up { up: true, missing: Vec::new() }, report: Report::default(), trees };
     for (endpoint, question) in asked {
         let up: Up = client.get(endpoint, &question)?;
         if up.up {
             continue;
         }
         if told {
-            let rows: Vec<Row> = client.get(endpoint, "/v1/status")?;
-            let on_its_way =
-                |row: &&Row| matches!(row.state, State::Waiting | State::Starting | State::Backoff);
-            let moving: HashSet<&str> = rows.iter().filter(on_its_way).map(|row| row.path.as_str()).collect();
-            let missing: HashSet<&str> = up.missing.iter().map(String::as_str).collect();
-            let comes =
-                |path: &str| successors(parent(path), |path| parent(path)).any(|at| moving.contains(at));
-            found.coming.extend(up.missing.iter().filter(|path| comes(path)).cloned());
-            found.rows.extend(rows.iter().filter(|row| missing.contains(row.path.as_str())).cloned());
+            found.report.extend(client.get(endpoint, "/v1/status")?);
         }
         found.up.missing.extend(up.missing);
     }
@@ -210,19 +244,36 @@ fn judge(found: Found, silent: Option<&Problem>) -> Result<Found, Failure> {
 }
 
 impl Found {
-    /// What is not up, and why; `None`: all is.
+    fn missing(&self) -> impl Iterator<Item = Status<'_>> {
+        let missing: HashSet<&str> = self.up.missing.iter().map(String::as_str).collect();
+        self.report.iter().filter(move |status| missing.contains(status.row.path.as_str()))
+    }
+
+    /// Counts trees as missing that gave up and whose daemon has exited, although other daemons answer.
+    fn add_failed_trees(&mut self, target: &Target) {
+        let failed = last::failed(&failed_since_boot(target, &self.trees));
+        self.up.missing.extend(failed.roots().map(|root| root.row.path.clone()));
+        self.up.up = self.up.missing.is_empty();
+        self.report.extend(failed);
+    }
+
+    /// Returns what is not up and why, or `None` if everything is up.
     pub fn failure(&self) -> Option<Failure> {
         let (now, style) = (clock::wall(), Style::here());
-        let rows: HashMap<&str, &Row> = self.rows.iter().map(|row| (row.path.as_str(), row)).collect();
+        let rows: HashMap<&str, Status<'_>> =
+            self.missing().map(|status| (status.row.path.as_str(), status)).collect();
         let told = |path: &String| {
-            let row = rows.get(path.as_str());
-            let why = row.map(|row| page::how(row, now, clock::zone(now))).unwrap_or_default();
-            style.text(format!("{path}  {why}").trim_end())
+            let why = rows.get(path.as_str()).map(|status| page::how(*status, now, clock::zone(now)));
+            style.text(format!("{path}  {}", why.unwrap_or_default()).trim_end())
         };
         // Of a supervisor that is not up its children tell more.
         let above: HashSet<&str> = self.up.missing.iter().filter_map(|path| parent(path)).collect();
-        let missing: Vec<&String> =
+        let mut missing: Vec<&String> =
             self.up.missing.iter().filter(|path| !above.contains(path.as_str())).collect();
+        // The hint names the first path, so causes go before the services that wait for them.
+        missing.sort_by_key(|path| {
+            rows.get(path.as_str()).is_some_and(|status| status.row.state == State::Waiting)
+        });
         let first = missing.first()?;
         let lines: Vec<String> = missing.iter().map(|path| told(path)).collect();
         let message = match lines.as_slice() {
@@ -244,7 +295,7 @@ mod tests {
         let code = |missing: &[&str], silent| {
             let missing: Vec<String> = missing.iter().map(|path| (*path).to_owned()).collect();
             let up = Up { up: missing.is_empty(), missing };
-            match judge(Found { up, rows: Vec::new(), coming: HashSet::new() }, silent) {
+            match judge(Found { up, report: Report::default(), trees: Vec::new() }, silent) {
                 Ok(found) => found.failure().map_or(Code::Done, |failure| failure.code),
                 Err(failure) => failure.code,
             }

@@ -7,14 +7,20 @@ use woodward_keeper::Noted;
 
 use super::target;
 use crate::control::client::Client;
-use crate::control::places::Kept;
+use crate::control::places::{Host, Kept};
 use crate::control::resolve;
+use crate::os::clock;
+use crate::record::condition::{self, Condition, GAVE_UP, Report};
 use crate::record::fact::FactLine;
 use crate::record::kinds::FactKind;
 use crate::record::steady::steady;
 use crate::record::{format, history};
 use crate::report::{Code, Failure};
+pub(super) use crate::runtime::view::blank;
 use crate::runtime::view::{Held, Kind, Row, State};
+
+/// A tree that has not been seen for this long (in milliseconds) is no longer reported as missing or failed.
+pub const MAX_TREE_AGE: u64 = 7 * 86_400_000;
 
 /// One tree as it was left.
 #[derive(Clone, Debug)]
@@ -51,6 +57,28 @@ pub fn known(state: Option<&Path>, elsewhere: bool) -> Vec<Last> {
         .collect()
 }
 
+/// Returns the trees that ran lately and are not among `running`. Histories of running trees are not read.
+pub fn not_running(host: &Host, state: Option<&Path>, elsewhere: bool, running: &[String]) -> Vec<Last> {
+    if elsewhere && state.is_none() {
+        return Vec::new();
+    }
+    let is_running = |id: &str| running.iter().any(|tree| format::is_within(tree, id));
+    let kept = host.kept(state).into_iter().filter(|(id, _)| !is_running(id));
+    kept.filter_map(|(_, kept)| Some(Last::each(facts(&kept)?, kept.run.as_deref())))
+        .flatten()
+        .filter(|last| last.rows.first().is_some_and(|root| !is_running(&root.path)))
+        .filter(|last| clock::wall().saturating_sub(last.seen) <= MAX_TREE_AGE)
+        .collect()
+}
+
+/// Returns the rows of those trees that gave up.
+pub fn failed<'a>(trees: impl IntoIterator<Item = &'a Last>) -> Report {
+    let mut failed = Report::default();
+    let reports = trees.into_iter().map(Last::report);
+    reports.filter(|report| report.condition() == Condition::Failed).for_each(|report| failed.extend(report));
+    failed
+}
+
 /// All facts of what was kept.
 pub fn facts(kept: &Kept) -> Option<Vec<FactLine>> {
     history::read_with(kept.history.as_deref(), kept.run.as_deref()).ok().map(steady)
@@ -58,7 +86,7 @@ pub fn facts(kept: &Kept) -> Option<Vec<FactLine>> {
 
 /// The daemon of a tree that is known is not there, while others are.
 pub fn absent() -> Failure {
-    Failure::new(Code::NoDaemon, "cannot reach its daemon: it does not run").hint("woodward run FILE")
+    Failure::new(Code::NoDaemon, "cannot reach its daemon: it is not running").hint("woodward run FILE")
 }
 
 /// No daemon has a path that is known: [`absent`], or its tree runs without it by now.
@@ -157,7 +185,35 @@ impl Last {
         let seen = all.last()?.at;
         let mut last = Last { rows: rows(&all[begin..]), all, begin, seen };
         last.settle(&run.map(woodward_keeper::noted).unwrap_or_default());
+        if let Some(cause) = last.cause_of_failure() {
+            last.rows[0].reason = Some(format!("{GAVE_UP}{cause}"));
+        }
         Some(last)
+    }
+
+    /// Returns the event that ended the last run of the tree, if its daemon recorded one.
+    pub fn end(&self) -> Option<&FactLine> {
+        let root = &self.rows.first()?.path;
+        self.facts().iter().rfind(|fact| fact.is(FactKind::TreeEnded) && fact.path == *root)
+    }
+
+    fn cause_of_failure(&self) -> Option<String> {
+        let end = self.end()?;
+        let recorded = condition::cause_of_end(end)?;
+        // Earlier releases did not record the cause, so the last failure of a service stands in for it.
+        let is_failure = |fact: &&FactLine| {
+            matches!(fact.kind(), FactKind::Ended | FactKind::StartFailed | FactKind::Sick)
+                && !fact.flag("asked")
+                && self.rows.iter().any(|row| row.path == fact.path && row.kind != Kind::Supervisor)
+        };
+        let inferred = end.word("cause").is_none().then(|| self.facts().iter().rfind(is_failure)).flatten();
+        Some(inferred.map_or(recorded.to_owned(), |fact| format!("{}: {}", fact.path, fact.outcome())))
+    }
+
+    /// Returns the rows with their conditions. These are unknown if the daemon disappeared while the tree ran.
+    pub fn report(&self) -> Report {
+        let report = Report::assess(self.rows.clone(), self.seen);
+        if self.end().is_some() { report } else { report.into_unknown() }
     }
 
     /// Nobody is there who would start or stop anything: what lives is up, all else is over.
@@ -173,7 +229,7 @@ impl Last {
                 (Some(_), _) => row.state = State::Up,
                 (None, State::Up | State::Stopping | State::Starting) => {
                     row.state = State::Stopped;
-                    row.reason = Some("ended while nobody was watching".to_owned());
+                    row.reason = Some("exited while no daemon was running".to_owned());
                 }
                 (None, State::Backoff | State::Waiting) => row.state = State::Stopped,
                 (None, State::Stopped | State::Done | State::Parked) => {}
@@ -233,31 +289,6 @@ pub fn rows(facts: &[FactLine]) -> Vec<Row> {
         stack.extend(below.into_iter().flatten().rev());
     }
     sorted
-}
-
-pub(super) fn blank(path: &str) -> Row {
-    Row {
-        path: path.to_owned(),
-        kind: Kind::Service,
-        state: State::Stopped,
-        pid: None,
-        generation: 0,
-        restarts: 0,
-        since: String::new(),
-        reason: None,
-        held: None,
-        next: None,
-        exit: None,
-        strategy: None,
-        order: None,
-        after: Vec::new(),
-        limit: None,
-        waits_for: None,
-        dropped_lines: 0,
-        status_text: None,
-        manual: false,
-        health: None,
-    }
 }
 
 impl Folded {
@@ -373,7 +404,7 @@ mod tests {
             ]
         );
         let reasons: Vec<_> = last.rows.iter().map(|row| row.reason.as_deref()).collect();
-        assert_eq!(reasons, [None, Some("ended while nobody was watching"), None, Some("exit 1")]);
+        assert_eq!(reasons, [None, Some("exited while no daemon was running"), None, Some("exit 1")]);
         assert_eq!(last.rows[3].restarts, 1);
         assert_eq!(last.seen, 9000);
     }

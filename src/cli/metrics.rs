@@ -1,16 +1,21 @@
 //! `woodward metrics`.
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 
-use super::target::{Target, warn_of};
+use super::last;
+use super::target::{self, Target, warn_of};
 use crate::report::{self, Code, Failure};
-use crate::web::metrics;
+use crate::web::metrics::{self, Told};
 
-/// Prints metrics of all trees, for Prometheus
+/// Print the metrics of all trees for Prometheus
 ///
-/// In OpenMetrics. `woodward web` serves the same under /metrics.
+/// The format is OpenMetrics. `woodward web` serves the same text at /metrics.
 #[derive(clap::Args)]
 pub struct Args {
+    /// The directory that was given to `run --state`
+    #[arg(long, value_name = "DIR")]
+    state: Option<PathBuf>,
     #[command(flatten)]
     target: Target,
 }
@@ -21,12 +26,30 @@ pub fn run(args: Args) -> ExitCode {
 }
 
 fn print(args: &Args) -> Result<Code, Failure> {
-    let client = args.target.client()?;
+    let failed_trees = |running: &[String]| {
+        last::failed(&last::not_running(
+            &target::host(),
+            args.state.as_deref(),
+            args.target.is_settled(),
+            running,
+        ))
+    };
+    let client = match args.target.client() {
+        Ok(client) => client,
+        Err(failure) => {
+            let failed = failed_trees(&[]);
+            if failure.code == Code::NoDaemon && !failed.rows.is_empty() {
+                report::print(&metrics::text_with_absent(&Told::default(), &failed));
+            }
+            return Err(failure);
+        }
+    };
     let told = client.wait(metrics::read_all(client.answers()));
     match &told.silent {
         Some(silent) if told.all.is_empty() => return Err(silent.clone().into()),
         silent => warn_of(silent.as_ref(), "its metrics are missing"),
     }
-    report::print(&metrics::text(&told));
+    let running: Vec<String> = client.endpoints().iter().flat_map(|one| one.daemon.trees.clone()).collect();
+    report::print(&metrics::text_with_absent(&told, &failed_trees(&running)));
     Ok(Code::Done)
 }

@@ -36,11 +36,12 @@ use crate::os::clock;
 use crate::pacemaker::config::times;
 use crate::pacemaker::tools::{self, tool};
 use crate::plan::Plan;
+use crate::record::condition::{Condition, Report, Status};
 use crate::record::fact::FactLine;
 use crate::record::kinds::FactKind;
 use crate::report::{Code, Failure, print, say};
 use crate::runtime::groups::GIVEN_TOKEN;
-use crate::runtime::view::{Kind, Row, State};
+use crate::runtime::view::{Kind, State};
 
 /// A keeper whose daemon has just died has another one within this time.
 const MAX_DAEMON_ABSENCE: Duration = Duration::from_secs(5);
@@ -229,16 +230,16 @@ impl Agent {
         loop {
             if let Ok(client) = Target::any().client()
                 && let Some(daemon) = self.daemon(&client)
-                && let Ok(rows) = client.get::<Vec<Row>>(daemon, &format!("/v1/status/{}", encode(&self.id)))
+                && let Ok(report) = client.get::<Report>(daemon, &format!("/v1/status/{}", encode(&self.id)))
             {
                 // One that has given up is about to be gone: its last words say more.
-                if rows.first().is_some_and(|root| root.state == State::Stopping)
+                if report.rows.first().is_some_and(|root| root.state == State::Stopping)
                     && clock::now() < begun + MAX_DAEMON_ABSENCE
                 {
                     Client::pause(RETRY_DELAY);
                     continue;
                 }
-                return judge(&rows);
+                return judge(&report);
             }
             // A daemon that has just died is followed by another one.
             let patience = match self.keeper(&host) {
@@ -354,14 +355,17 @@ impl Agent {
     fn what_does_not_end(&self) -> String {
         let rows = Target::any().client().ok().and_then(|client| {
             let daemon = self.daemon(&client)?;
-            client.get::<Vec<Row>>(daemon, &format!("/v1/status/{}", encode(&self.id))).ok()
+            client.get::<Report>(daemon, &format!("/v1/status/{}", encode(&self.id))).ok()
         });
         let (now, zone) = (clock::wall(), clock::zone(clock::wall()));
-        let left =
-            rows.iter().flatten().find(|row| row.kind != Kind::Supervisor && row.state == State::Stopping);
-        left.map_or(format!("{} does not end", self.id), |row| {
-            format!("{} does not end: {}", row.path, page::how(row, now, zone))
-        })
+        let is_left =
+            |status: &Status<'_>| status.row.kind != Kind::Supervisor && status.row.state == State::Stopping;
+        rows.iter()
+            .flat_map(Report::iter)
+            .find(is_left)
+            .map_or(format!("{} does not end", self.id), |status| {
+                format!("{} does not end: {}", status.row.path, page::how(status, now, zone))
+            })
     }
 
     fn end(&self) -> Outcome {
@@ -498,15 +502,20 @@ impl Agent {
     }
 }
 
-/// What the rows of a tree that runs mean. Woodward at work on something is no failure: its limits say when it is one.
-fn judge(rows: &[Row]) -> Outcome {
+/// Maps the conditions of a running tree to the result of `monitor`. The result is at worst "degraded", because Pacemaker
+/// must not recover a tree while woodward is still within its restart limits.
+fn judge(report: &Report) -> Outcome {
     let (now, zone) = (clock::wall(), clock::zone(clock::wall()));
-    let troubled = |row: &&Row| row.kind != Kind::Supervisor && !row.is_as_planned() && row.held.is_none();
-    let mut told =
-        rows.iter().filter(troubled).map(|row| format!("{}: {}", row.path, page::how(row, now, zone)));
-    let root = rows.first().filter(|root| root.state == State::Stopped);
-    let first =
-        told.next().or_else(|| root.map(|root| format!("{}: {}", root.path, page::how(root, now, zone))));
+    let troubled = |Status { row, verdict }: &Status<'_>| {
+        row.kind != Kind::Supervisor
+            && verdict.condition != Condition::Healthy
+            && !row.manual
+            && row.held.is_none()
+    };
+    let describe = |status: Status<'_>| format!("{}: {}", status.row.path, page::how(status, now, zone));
+    let mut told = report.iter().filter(troubled).map(describe);
+    let root = report.iter().next().filter(|root| root.verdict.condition.stays_down());
+    let first = told.next().or_else(|| root.map(describe));
     match (first, told.count()) {
         (None, _) => Ok(()),
         (Some(one), 0) => Err((Rc::Degraded, one)),

@@ -7,6 +7,7 @@ use std::collections::HashMap;
 
 use super::style::{Colour, Style, WIDTH, blanks, width, wrap};
 use crate::diagnostic::durations::{lasted, remaining};
+use crate::record::condition::{Condition, Conditions, Count, STOPPED_BY, Status};
 use crate::record::format::{self, is_within, leaf, span};
 use crate::runtime::view::{Held, Kind, Row, State};
 
@@ -26,6 +27,8 @@ const MAX_CHILDREN_SHOWN: usize = 8;
 pub struct Page<'a> {
     /// Trees, or one subtree: each supervisor before its children.
     pub rows: &'a [Row],
+    /// The conditions of those rows.
+    pub conditions: &'a Conditions,
     /// Host name; empty: not said.
     pub host: &'a str,
     /// Right end of the head line, behind how long the tree has been up: the daemon's version, or when it was last seen.
@@ -71,24 +74,38 @@ pub fn page(page: &Page<'_>) -> String {
     out
 }
 
-/// Workers that are up or done, and all workers.
-pub fn count(rows: &[Row]) -> (usize, usize) {
-    let workers = || rows.iter().filter(|row| row.kind != Kind::Supervisor && !row.manual);
-    (workers().filter(|row| is_up(row)).count(), workers().count())
+/// Returns the colour in which a condition is displayed.
+pub fn colour(condition: Condition) -> Colour {
+    match condition {
+        Condition::Healthy => Colour::Green,
+        Condition::Starting | Condition::Degraded => Colour::Yellow,
+        Condition::Failed | Condition::Unknown => Colour::BoldRed,
+        Condition::Stopped => Colour::Dim,
+    }
 }
 
-/// What a tree is, in one word.
-pub fn word(rows: &[Row]) -> (&'static str, Colour) {
-    let Some(top) = rows.first() else { return ("empty", Colour::Dim) };
-    let trouble = || rows.iter().any(|row| matches!(row.state, State::Parked | State::Backoff));
-    match top.state {
-        State::Parked => ("gave up", Colour::BoldRed),
-        State::Stopping => ("stopping", Colour::Yellow),
-        State::Stopped => ("stopped", Colour::Dim),
-        State::Starting | State::Waiting if !trouble() => ("starting", Colour::Yellow),
-        State::Up | State::Done if rows.iter().all(is_up) => ("running", Colour::Green),
-        _ => ("degraded", Colour::Yellow),
+/// Returns the text beside a row: its [`reason`], and its condition wherever the state alone would be misleading.
+pub fn explain(Status { row, verdict }: Status<'_>, now: u64, zone: i32) -> String {
+    let why = reason(row, now, zone);
+    let labelled = || format!("{}: {}", verdict.condition.name(), clause(&verdict.reason));
+    // A supervisor is degraded by its children, and their own rows give the reason.
+    let is_service = row.kind != Kind::Supervisor;
+    match (verdict.condition, row.state) {
+        (Condition::Degraded, State::Up) if is_service => match &row.held {
+            Some(held) => format!("{}; {}", labelled(), held_by(held, zone)),
+            None => labelled(),
+        },
+        (Condition::Failed | Condition::Stopped, State::Waiting) => labelled(),
+        (Condition::Failed, State::Stopped) if is_service && why.is_empty() => labelled(),
+        (Condition::Failed, State::Stopped) if is_service => with("failed", &why),
+        _ => why,
     }
+}
+
+/// Turns a sentence into a clause that can follow a colon.
+pub fn clause(sentence: &str) -> String {
+    let text = sentence.strip_suffix('.').unwrap_or(sentence);
+    text.strip_prefix("It").map_or_else(|| text.to_owned(), |rest| format!("it{rest}"))
 }
 
 /// The last change of a row, and what it waits for, in one clause.
@@ -99,12 +116,12 @@ pub fn reason(row: &Row, now: u64, zone: i32) -> String {
     let mut parts: Vec<String> = Vec::new();
     match row.state {
         State::Parked => match left() {
-            Some(left) => parts.push(with(&format!("parked, again in {}", remaining(left)), told)),
+            Some(left) => parts.push(with(&format!("parked, retry in {}", remaining(left)), told)),
             None => parts.push(with("parked", told)),
         },
         State::Backoff => match left() {
-            Some(left) => parts.push(with(&format!("again in {}", remaining(left)), told)),
-            None => parts.push(with("to be restarted", told)),
+            Some(left) => parts.push(with(&format!("restart in {}", remaining(left)), told)),
+            None => parts.push(with("restart pending", told)),
         },
         State::Starting | State::Stopping => {
             let doing = if row.state == State::Starting { "starting" } else { "stopping" };
@@ -121,10 +138,12 @@ pub fn reason(row: &Row, now: u64, zone: i32) -> String {
             parts.push(with(&doing, what));
         }
         State::Waiting => parts.push(match &row.waits_for {
-            Some(path) => format!("waits for {}", leaf(path)),
-            None => with("waits for its turn", told),
+            Some(path) => format!("waiting for {}", leaf(path)),
+            None => with("waiting for its turn", told),
         }),
-        State::Stopped if row.manual => parts.push("down until somebody starts it".to_owned()),
+        State::Stopped if row.manual && !told.starts_with(STOPPED_BY) => {
+            parts.push("manual start only".to_owned())
+        }
         State::Up | State::Done | State::Stopped if !told.is_empty() => parts.push(told.to_owned()),
         State::Up | State::Done | State::Stopped => {}
     }
@@ -134,7 +153,7 @@ pub fn reason(row: &Row, now: u64, zone: i32) -> String {
     }
     if let Some(limit) = row.limit.filter(|limit| limit.used > 0 && row.state != State::Parked) {
         let period = span(std::time::Duration::from_secs(limit.period.into()));
-        parts.push(format!("limit {} in {period}: used {}", limit.intensity, limit.used));
+        parts.push(format!("{} of {} restarts in {period}", limit.used, limit.intensity));
     }
     if row.dropped_lines > 0 {
         parts.push(format!("{} lines dropped", row.dropped_lines));
@@ -147,11 +166,12 @@ pub fn reason(row: &Row, now: u64, zone: i32) -> String {
     parts.join("; ")
 }
 
-/// How a row is, with its reason: `stopped: stopped by ana`, `again in 2s: exit 1`.
-pub fn how(row: &Row, now: u64, zone: i32) -> String {
-    let why = reason(row, now, zone);
-    match row.state {
-        State::Stopped if why.is_empty() => "stopped".to_owned(),
+/// Like [`explain`], but never empty: `stopped by ana`, `restart in 2s: exit 1`, `up`.
+pub fn how(status: Status<'_>, now: u64, zone: i32) -> String {
+    let why = explain(status, now, zone);
+    match status.row.state {
+        _ if status.verdict.condition == Condition::Unknown => "unknown".to_owned(),
+        State::Stopped if why.is_empty() => status.verdict.condition.name().to_owned(),
         State::Up | State::Done if why.is_empty() => "up".to_owned(),
         _ => why,
     }
@@ -176,13 +196,8 @@ fn repeats(reason: &str, state: State) -> bool {
         (state, reason),
         (State::Starting, "starting")
             | (State::Stopping, "stopping")
-            | (State::Waiting, "waits for its turn")
+            | (State::Waiting, "waiting for its turn")
     )
-}
-
-/// Whether nothing is to be said about it.
-fn is_up(row: &Row) -> bool {
-    row.is_as_planned()
 }
 
 fn with(doing: &str, what: &str) -> String {
@@ -190,19 +205,22 @@ fn with(doing: &str, what: &str) -> String {
 }
 
 /// The mark of a row and its colour.
-pub fn marked(row: &Row, style: Style) -> (&'static str, Colour) {
-    let (unicode, ascii, colour) = mark(row);
+pub fn marked(status: Status<'_>, style: Style) -> (&'static str, Colour) {
+    let (unicode, ascii, colour) = mark(status);
     (if style.unicode { unicode } else { ascii }, colour)
 }
 
-fn mark(row: &Row) -> (&'static str, &'static str, Colour) {
-    match row.state {
-        State::Parked => ("!", "!", Colour::BoldRed),
-        State::Stopped => ("-", "-", Colour::Dim),
+fn mark(Status { row, verdict }: Status<'_>) -> (&'static str, &'static str, Colour) {
+    let colour = colour(verdict.condition);
+    match verdict.condition {
+        Condition::Failed => ("!", "!", colour),
+        Condition::Unknown => ("?", "?", colour),
+        Condition::Stopped => ("-", "-", colour),
         _ if row.held.is_some() => ("=", "=", Colour::Cyan),
-        State::Up => ("●", "*", Colour::Green),
-        State::Done => ("✓", "+", Colour::DimGreen),
-        State::Waiting | State::Starting | State::Stopping | State::Backoff => ("~", "~", Colour::Yellow),
+        Condition::Degraded => ("▲", "^", colour),
+        Condition::Starting => ("~", "~", colour),
+        Condition::Healthy if row.state == State::Done => ("✓", "+", Colour::DimGreen),
+        Condition::Healthy => ("●", "*", colour),
     }
 }
 
@@ -219,18 +237,26 @@ struct Entry {
 }
 
 impl Page<'_> {
+    fn status<'r>(&'r self, row: &'r Row) -> Status<'r> {
+        Status { row, verdict: self.conditions.get(row) }
+    }
+
     fn tree(&self, rows: &[Row], out: &mut String) {
         let top = &rows[0];
-        let (word, colour) = word(rows);
-        let (up, all) = count(rows);
+        let verdict = self.conditions.get(top);
+        let (word, count) = (verdict.condition.name(), Count::of(rows));
         let host = if self.host.is_empty() { String::new() } else { format!(" on {}", self.host) };
-        let left = match self.left {
-            None => format!("{}{host}: {word}, {up} of {all} up", top.path),
-            Some(0) => format!("{}{host}: not running, nothing of it is left", top.path),
-            Some(1) => format!("{}{host}: not running, 1 of its processes lives", top.path),
-            Some(n) => format!("{}{host}: not running, {n} of its processes live", top.path),
+        let head = |word: &str| {
+            let summary = match self.left {
+                None if verdict.condition == Condition::Healthy => format!("running, {count} ({word})"),
+                None => format!("{word}, {count}"),
+                Some(0) => format!("not running ({word}), no processes left"),
+                Some(1) => format!("not running ({word}), 1 process still alive"),
+                Some(n) => format!("not running ({word}), {n} processes still alive"),
+            };
+            format!("{}{host}: {summary}", top.path)
         };
-        let shown = left.replacen(word, &self.style.paint(colour, word), 1);
+        let (left, shown) = (head(word), head(&self.style.paint(colour(verdict.condition), word)));
         let since =
             format::from_rfc3339(&top.since).filter(|_| top.state == State::Up && self.left.is_none());
         let right = match since {
@@ -243,7 +269,7 @@ impl Page<'_> {
         } else {
             out.push_str(&format!("{shown}\n  {right}\n"));
         }
-        let why = reason(top, self.now, self.zone);
+        let why = explain(self.status(top), self.now, self.zone);
         if !repeats(&why, top.state) {
             for line in wrap(&self.style.text(&why), self.columns - 2) {
                 out.push_str(&format!("  {line}\n"));
@@ -256,8 +282,7 @@ impl Page<'_> {
             out.push_str(&self.style.paint(Colour::Dim, &columns));
             out.push('\n');
         }
-        let mut spilled: Vec<String> = Vec::new();
-        for (at, entry) in entries.iter().enumerate() {
+        for entry in &entries {
             if self.columns < WIDTH {
                 self.lay_out(entry, &[], out);
                 let front = format!("{}   ", format!("{} ", self.style.line()).repeat(entry.depth + 1));
@@ -267,13 +292,7 @@ impl Page<'_> {
                 }
                 continue;
             }
-            let own = wrap(&self.style.text(&entry.reason), WIDTH - 1 - REASON);
-            let lines = if own.is_empty() { std::mem::take(&mut spilled) } else { own };
-            // A summary has nothing to say: the reason of its supervisor goes on beside it.
-            let room = entries.get(at + 1).is_some_and(|next| next.reason.is_empty() && next.pid.is_empty());
-            let (now, later) = lines.split_at(if room { lines.len().min(1) } else { lines.len() });
-            spilled = later.to_vec();
-            self.lay_out(entry, now, out);
+            self.lay_out(entry, &wrap(&self.style.text(&entry.reason), WIDTH - 1 - REASON), out);
         }
     }
 
@@ -288,13 +307,16 @@ impl Page<'_> {
             rest = others;
         }
         let crowd = subtrees.len() > MAX_CHILDREN_SHOWN && !self.all;
-        let quiet = |subtree: &[Row]| subtree.iter().all(|row| is_up(row) && row.held.is_none());
+        let quiet = |subtree: &[Row]| {
+            subtree.iter().all(|row| {
+                row.held.is_none() && (row.manual || self.conditions.get(row).condition == Condition::Healthy)
+            })
+        };
         if crowd && subtrees.iter().any(|subtree| quiet(subtree)) {
-            let (up, all) = count(rows);
             entries.push(Entry {
                 depth,
                 mark: ("●", "*", Colour::Green),
-                name: format!("{up} of {all} up"),
+                name: Count::of(rows).to_string(),
                 strategy: None,
                 pid: String::new(),
                 lasted: String::new(),
@@ -315,7 +337,7 @@ impl Page<'_> {
         let supervisor = row.kind == Kind::Supervisor;
         let since = format::from_rfc3339(&row.since);
         let name = leaf(&row.path).to_owned();
-        let mut reason = reason(row, self.now, self.zone);
+        let mut reason = explain(self.status(row), self.now, self.zone);
         let mut strategy = row.strategy.clone().filter(|_| supervisor);
         let begin = STRATEGY.max(2 * depth + 3 + width(&name));
         if let Some(long) = strategy.take_if(|strategy| begin + width(strategy) > PID) {
@@ -323,7 +345,7 @@ impl Page<'_> {
         }
         Entry {
             depth,
-            mark: mark(row),
+            mark: mark(self.status(row)),
             name,
             strategy,
             pid: match row.pid {
@@ -392,11 +414,23 @@ impl Page<'_> {
         let short = Short::of(self.rows);
         let name =
             |row: &'_ Row| if self.others { row.path.clone() } else { short.name(&row.path).to_owned() };
-        let by = |states: &[State]| self.rows.iter().find(|row| states.contains(&row.state));
-        let worst = by(&[State::Parked])
-            .or_else(|| by(&[State::Backoff]))
-            .or_else(|| by(&[State::Starting, State::Stopping]).filter(|row| row.kind != Kind::Supervisor))
-            .or_else(|| by(&[State::Waiting]))?;
+        // A supervisor that runs, or a child that only waits or was stopped with its tree, is not the cause.
+        let rank = |row: &&Row| {
+            let is_cause = match row.state {
+                State::Up | State::Starting | State::Stopping => row.kind != Kind::Supervisor,
+                State::Waiting => false,
+                _ => true,
+            };
+            (is_cause, self.conditions.get(row).condition.urgency())
+        };
+        let needs_attention = |row: &&Row| match self.conditions.get(row).condition {
+            Condition::Healthy | Condition::Unknown => false,
+            Condition::Stopped => row.state == State::Stopping,
+            Condition::Starting | Condition::Degraded | Condition::Failed => {
+                row.kind != Kind::Supervisor || row.state != State::Up
+            }
+        };
+        let worst = self.rows.iter().rev().filter(needs_attention).max_by_key(rank)?;
         let why = format!("why: woodward why {}", name(worst));
         if self.left.is_some() {
             return Some(format!("{why}\n"));
@@ -404,10 +438,10 @@ impl Page<'_> {
         let speaking = self
             .rows
             .iter()
-            .find(|row| row.pid.is_some() && !is_up(row))
+            .find(|row| row.pid.is_some() && needs_attention(row))
             .or(Some(worst).filter(|row| row.kind != Kind::Supervisor));
         let Some(row) = speaking else { return Some(format!("{why}\n")) };
-        let lines = format!("lines: woodward logs -n 20 {}", name(row));
+        let lines = format!("logs: woodward logs -n 20 {}", name(row));
         let gap = if width(&why) + width(&lines) + 4 < self.columns { "    " } else { "\n" };
         Some(format!("{why}{gap}{lines}\n"))
     }

@@ -5,36 +5,32 @@ use std::process::ExitCode;
 
 use super::cluster;
 use super::detail;
-use super::last;
-use super::page::{Page, columns, page};
+use super::last::{self, Last, MAX_TREE_AGE};
+use super::page::{Page, clause, columns, page};
 use super::style::{Style, WIDTH, watch, wrap};
-use super::target::Target;
+use super::target::{self, Target};
 use crate::control::client::{Client, Endpoint, encode};
 use crate::control::message::Shown;
 use crate::diagnostic::durations::lasted;
 use crate::os::clock;
-use crate::record::format;
+use crate::record::condition::{Condition, Report, Verdict};
 use crate::report::{self, Code, Failure};
-use crate::runtime::view::Row;
 
-/// Trees that have not been seen for longer (ms) are not missed.
-const MAX_TREE_AGE: u64 = 7 * 86_400_000;
-
-/// Shows the tree, or one child with its last lines
+/// Show the condition of all services, or one service in detail
 #[derive(clap::Args)]
 pub struct Args {
-    /// A child or subtree: its path or any unique end of it
+    /// A service or supervisor: its path, or any unique suffix of it
     path: Option<String>,
-    /// Also what is up, in crowds
+    /// List every service, even in large groups
     #[arg(long)]
     all: bool,
-    /// Again every second, until Ctrl-C
+    /// Refresh every second until Ctrl-C
     #[arg(long, conflicts_with = "json")]
     watch: bool,
-    /// An array, one object per supervisor and worker
+    /// Print a JSON array with one object per supervisor and service
     #[arg(long)]
     json: bool,
-    /// Where `run --state` put the history
+    /// The directory that was given to `run --state`
     #[arg(long, value_name = "DIR")]
     state: Option<PathBuf>,
     #[command(flatten)]
@@ -70,6 +66,15 @@ fn show(args: &Args) -> Result<Shows, Failure> {
         Err(failure) if failure.code == Code::NoDaemon => {
             return not_running(args, &[], failure.clone(), failure);
         }
+        Err(failure) if failure.code == Code::TryAgain && args.path.is_none() => {
+            let absent = absent(args, &[], true);
+            let text = match args.json {
+                _ if absent.is_empty() => return Err(failure),
+                true => json(&merged(absent.iter().map(Last::report)))?,
+                false => absent.iter().filter_map(|last| missing(last, true)).collect(),
+            };
+            return Ok(Shows { text, failure: Some(failure) });
+        }
         Err(failure) => return Err(failure),
     };
     let text = match &args.path {
@@ -97,15 +102,15 @@ fn show(args: &Args) -> Result<Shows, Failure> {
 
 fn all(args: &Args, client: &Client) -> Result<String, Failure> {
     let mut pages = Vec::new();
-    let mut everything: Vec<Row> = Vec::new();
+    let mut everything = Report::default();
     for endpoint in client.endpoints() {
-        let rows: Vec<Row> = client.get(endpoint, "/v1/status")?;
+        let report: Report = client.get(endpoint, "/v1/status")?;
         if args.json {
-            everything.extend(rows);
+            everything.extend(report);
         } else {
             let away = cluster::elsewhere(client, endpoint);
-            if away.is_empty() || !rows.is_empty() {
-                pages.push(draw(args, endpoint, &rows, client.endpoints().len() > 1));
+            if away.is_empty() || !report.rows.is_empty() {
+                pages.push(draw(args, endpoint, &report, client.endpoints().len() > 1));
             }
             if !away.is_empty() {
                 let lines = away.iter().flat_map(|(_, line)| hanging(line)).collect::<Vec<_>>().join("\n");
@@ -113,52 +118,75 @@ fn all(args: &Args, client: &Client) -> Result<String, Failure> {
             }
         }
     }
+    let silent = client.silent().is_some();
+    let absent = absent(args, &running(client), silent);
     if args.json {
+        let is_reported = |report: &Report| match report.condition() {
+            Condition::Failed => true,
+            Condition::Unknown => silent,
+            _ => false,
+        };
+        everything.extend(merged(absent.iter().map(Last::report).filter(is_reported)));
         return json(&everything);
     }
-    // A tree of a daemon that is silent may well run.
-    if !args.target.is_settled() && client.silent().is_none() {
-        let running: Vec<&String> = client.endpoints().iter().flat_map(|one| &one.daemon.trees).collect();
-        pages.extend(
-            last::known(args.state.as_deref(), false).iter().filter_map(|last| missing(last, &running)),
-        );
-    }
+    pages.extend(absent.iter().filter_map(|last| missing(last, silent)));
     Ok(pages.join("\n"))
 }
 
-/// Ids of all trees that run.
-fn running(client: &Client) -> Vec<&String> {
-    client.endpoints().iter().flat_map(|one| &one.daemon.trees).collect()
+/// Returns the ids of all running trees.
+fn running(client: &Client) -> Vec<String> {
+    client.endpoints().iter().flat_map(|one| one.daemon.trees.clone()).collect()
 }
 
-/// One line about a tree that ran lately and does not now, while others do.
-fn missing(last: &last::Last, running: &[&String]) -> Option<String> {
-    let root = &last.rows.first()?.path;
-    let ago = clock::wall().saturating_sub(last.seen);
-    if running.contains(&root) || ago > MAX_TREE_AGE {
-        return None;
-    }
-    Some(format!("{root}: not running, last seen {} ago: woodward status {root}\n", lasted(ago)))
+/// Returns the trees that ran lately and that no daemon reports now. While a daemon is `silent`, trees that were stopped in
+/// an orderly way are left out, so that the trees it may be running stand out.
+fn absent(args: &Args, running: &[String], silent: bool) -> Vec<Last> {
+    let mut trees =
+        last::not_running(&target::host(), args.state.as_deref(), args.target.is_settled(), running);
+    trees.retain(|last| !silent || last.report().condition() != Condition::Stopped);
+    trees
+}
+
+fn merged(reports: impl Iterator<Item = Report>) -> Report {
+    let mut all = Report::default();
+    reports.for_each(|report| all.extend(report));
+    all
+}
+
+/// Returns a short note about a tree that ran lately and that no daemon reports now.
+fn missing(last: &Last, silent: bool) -> Option<String> {
+    let report = last.report();
+    let root = report.iter().next()?;
+    let (path, ago) = (&root.row.path, clock::wall().saturating_sub(last.seen));
+    let what = match root.verdict.condition {
+        _ if ago > MAX_TREE_AGE => return None,
+        Condition::Failed => format!("failed, not running: {}", clause(&root.verdict.reason)),
+        Condition::Unknown if silent => "unknown: its daemon does not answer".to_owned(),
+        _ => "not running".to_owned(),
+    };
+    let text = format!("{path}: {what}, last seen {} ago: woodward status {path}", lasted(ago));
+    Some(hanging(&Style::here().text(&text)).join("\n") + "\n")
 }
 
 fn one(args: &Args, client: &Client, asked: &str) -> Result<String, Failure> {
     let (endpoint, path) =
         client.locate(asked).map_err(|problem| cluster::not_here(client, asked, problem))?;
+    // The whole tree is requested because an older daemon reports no conditions, and they depend on the supervisors above.
+    let report = client.get::<Report>(endpoint, "/v1/status")?.subtree(&path);
     if args.json {
-        let rows: Vec<Row> = client.get(endpoint, &format!("/v1/status/{}", encode(&path)))?;
-        return json(&rows);
+        return json(&report);
     }
     let shown: Shown = client.get(endpoint, &format!("/v1/show/{}", encode(&path)))?;
-    let now = clock::wall();
-    let looks = detail::Looks { now, zone: clock::zone, style: Style::here() };
-    let subtree = if shown.rows.len() > 1 {
-        draw(args, endpoint, &shown.rows, client.endpoints().len() > 1)
-    } else {
-        String::new()
+    let shown = Shown { rows: report.rows.clone(), ..shown };
+    let looks = detail::Looks { now: clock::wall(), zone: clock::zone, style: Style::here() };
+    let subtree = match report.rows.len() {
+        0 | 1 => String::new(),
+        _ => draw(args, endpoint, &report, client.endpoints().len() > 1),
     };
+    let verdict = report.iter().next().map_or_else(Verdict::unknown, |top| top.verdict.clone());
     let away = cluster::place(client, endpoint, &path);
     let away = away.map_or(String::new(), |(_, line)| hanging(&line).join("\n") + "\n\n");
-    Ok(away + &detail::detail(&shown, &subtree, looks))
+    Ok(away + &detail::detail(&shown, &verdict, &subtree, looks))
 }
 
 /// A text in lines of the page; all but the first are indented.
@@ -167,12 +195,13 @@ fn hanging(text: &str) -> Vec<String> {
     lines.map(|(n, line)| if n == 0 { line } else { format!("  {line}") }).collect()
 }
 
-fn draw(args: &Args, endpoint: &Endpoint, rows: &[Row], others: bool) -> String {
+fn draw(args: &Args, endpoint: &Endpoint, report: &Report, others: bool) -> String {
     let daemon = &endpoint.daemon;
     let now = clock::wall();
     let version = daemon.woodward.strip_suffix(".0").unwrap_or(&daemon.woodward);
     page(&Page {
-        rows,
+        rows: &report.rows,
+        conditions: &report.conditions,
         host: &daemon.host,
         daemon: &format!("woodward {version}"),
         left: None,
@@ -185,8 +214,8 @@ fn draw(args: &Args, endpoint: &Endpoint, rows: &[Row], others: bool) -> String 
     })
 }
 
-fn json(rows: &[Row]) -> Result<String, Failure> {
-    match serde_json::to_string_pretty(rows) {
+fn json(report: &Report) -> Result<String, Failure> {
+    match serde_json::to_string_pretty(report) {
         Ok(text) => Ok(text + "\n"),
         Err(error) => Err(Failure::new(Code::Failed, format!("cannot write JSON: {error}"))),
     }
@@ -194,25 +223,19 @@ fn json(rows: &[Row]) -> Result<String, Failure> {
 
 /// What was last known of trees that are not `running`, from the history, with the failure `absent`; if there is nothing
 /// to be shown, `unknown` is the failure.
-fn not_running(
-    args: &Args,
-    running: &[&String],
-    absent: Failure,
-    unknown: Failure,
-) -> Result<Shows, Failure> {
+fn not_running(args: &Args, running: &[String], absent: Failure, unknown: Failure) -> Result<Shows, Failure> {
     let mut known = last::known(args.state.as_deref(), args.target.is_settled());
-    known.retain(|last| last.rows.first().is_some_and(|root| !running.contains(&&root.path)));
+    known.retain(|last| last.rows.first().is_some_and(|root| !running.contains(&root.path)));
     if known.is_empty() {
         return Err(unknown);
     }
     let text = match &args.path {
         Some(asked) => {
             let Ok((last, path)) = last::locate(&known, asked) else { return Err(unknown) };
-            let below = last.rows.iter().filter(|row| format::is_within(&row.path, &path));
-            let rows: Vec<Row> = below.cloned().collect();
-            if args.json { json(&rows)? } else { draw_last(args, last, &rows, false) }
+            let report = last.report().subtree(&path);
+            if args.json { json(&report)? } else { draw_last(args, last, &report, false) }
         }
-        None if args.json => json(&known.into_iter().flat_map(|last| last.rows).collect::<Vec<_>>())?,
+        None if args.json => json(&merged(known.iter().map(Last::report)))?,
         None => folded(args, &known, clock::wall()),
     };
     Ok(Shows { text, failure: Some(absent) })
@@ -220,13 +243,16 @@ fn not_running(
 
 /// The tree that was seen last in full, and those of which something lives; of the others a line each, if they were seen
 /// lately, and of the rest how many there are.
-fn folded(args: &Args, known: &[last::Last], now: u64) -> String {
+fn folded(args: &Args, known: &[Last], now: u64) -> String {
     let latest = known.iter().map(|last| last.seen).max().unwrap_or(0);
-    let whole = |last: &&last::Last| args.all || last.seen == latest || last::Last::living(&last.rows) > 0;
-    let mut pages: Vec<String> =
-        known.iter().filter(whole).map(|last| draw_last(args, last, &last.rows, known.len() > 1)).collect();
+    let whole = |last: &&Last| args.all || last.seen == latest || Last::living(&last.rows) > 0;
+    let mut pages: Vec<String> = known
+        .iter()
+        .filter(whole)
+        .map(|last| draw_last(args, last, &last.report(), known.len() > 1))
+        .collect();
     let others = || known.iter().filter(|last| !whole(last));
-    let lines: Vec<String> = others().filter_map(|last| missing(last, &[])).collect();
+    let lines: Vec<String> = others().filter_map(|last| missing(last, false)).collect();
     let old = others().filter(|last| now.saturating_sub(last.seen) > MAX_TREE_AGE).count();
     if !lines.is_empty() {
         pages.push(lines.concat());
@@ -240,13 +266,14 @@ fn folded(args: &Args, known: &[last::Last], now: u64) -> String {
     pages.join("\n")
 }
 
-fn draw_last(args: &Args, last: &last::Last, rows: &[Row], others: bool) -> String {
+fn draw_last(args: &Args, last: &Last, report: &Report, others: bool) -> String {
     let now = clock::wall();
     page(&Page {
-        rows,
+        rows: &report.rows,
+        conditions: &report.conditions,
         host: "",
         daemon: &format!("last seen {} ago", lasted(now.saturating_sub(last.seen))),
-        left: Some(last::Last::living(rows)),
+        left: Some(Last::living(&report.rows)),
         columns: columns(),
         now,
         zone: clock::zone(now),

@@ -9,12 +9,14 @@ use axum::http::HeaderName;
 use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
 use sd_notify::NotifyState;
 
+use super::last::{self, Last};
 use super::target::Target;
 use crate::control::places::Host;
 use crate::daemon::trees::{unread, variable};
 use crate::report::{self, Code, Failure, say, say_as_it_is};
 use crate::settings::{self, Flag, Settings};
 use crate::store::renewed::Renewed;
+use crate::web::absent::History;
 use crate::web::access::{Access, Entry, Proxy, new_key};
 use crate::web::accounts::{self, Accounts, Role};
 use crate::web::listen::{Certificate, Connections};
@@ -47,6 +49,9 @@ pub struct Args {
     /// Remove an account
     #[arg(long, value_name = "NAME")]
     remove_user: Option<String>,
+    /// The directory that was given to `run --state`
+    #[arg(long, value_name = "DIR")]
+    state: Option<PathBuf>,
     #[command(flatten)]
     target: Target,
 }
@@ -87,10 +92,15 @@ fn web(mut args: Args) -> Result<Code, Failure> {
         )),
         false => Entry::Link { key: new_key(), name: own_name() },
     };
-    serve(&settings, entry, args.target.socket())
+    serve(&settings, entry, args.target.socket(), args.state)
 }
 
-fn serve(settings: &Settings, entry: Entry, socket: Option<PathBuf>) -> Result<Code, Failure> {
+fn serve(
+    settings: &Settings,
+    entry: Entry,
+    socket: Option<PathBuf>,
+    state: Option<PathBuf>,
+) -> Result<Code, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime =
         runtime.map_err(|error| Failure::new(Code::Failed, format!("cannot serve a page: {error}")))?;
@@ -103,6 +113,13 @@ fn serve(settings: &Settings, entry: Entry, socket: Option<PathBuf>) -> Result<C
     }
     let proxy = proxy(settings)?;
     let host = Host::here(settings);
+    // With a socket of its own the daemon may be any daemon, so its history is only known through `--state`.
+    let history = (socket.is_none() || state.is_some()).then(|| -> History {
+        let host = host.clone();
+        Arc::new(move |running| {
+            last::not_running(&host, state.as_deref(), false, running).iter().map(Last::report).collect()
+        })
+    });
     runtime.block_on(async {
         let connections = Connections::open(listen, certificate.as_ref()).await?;
         let own = connections.address();
@@ -115,7 +132,7 @@ fn serve(settings: &Settings, entry: Entry, socket: Option<PathBuf>) -> Result<C
         report::print(&link);
         // Whoever started it may not want to know.
         let _ = sd_notify::notify(&[NotifyState::Ready]);
-        let served = server::serve(connections, access, Live::new(socket, host)).await;
+        let served = server::serve(connections, access, Live::with_history(socket, host, history)).await;
         served.map_err(|error| Failure::new(Code::Failed, format!("cannot go on serving: {error}")))?;
         Ok(Code::Done)
     })

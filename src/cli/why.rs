@@ -1,5 +1,6 @@
 //! `woodward why`.
 
+use std::borrow::Cow;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -10,13 +11,14 @@ use super::target::{Target, hear_each, warn_if_silent};
 use crate::control::client::{Client, Endpoint, encode};
 use crate::diagnostic::durations::lasted;
 use crate::os::clock;
+use crate::record::condition::{Condition, Conditions};
 use crate::record::fact::FactLine;
 use crate::record::format;
 use crate::record::kinds::FactKind;
 use crate::record::steady::steady;
 use crate::record::why::{Known, Why, explain};
 use crate::report::{self, Code, Failure};
-use crate::runtime::view::{Row, State};
+use crate::runtime::view::{Kind, Row, State};
 
 /// Explains the last change of a child, and what comes next
 #[derive(clap::Args)]
@@ -100,10 +102,15 @@ struct Subject {
 
 /// What needs somebody first; else the one to whom something happened last that was no calm start; else the tree.
 fn subject(rows: &[Row], facts: &[FactLine]) -> Option<Subject> {
-    let urgent = |row: &Row| match row.state {
-        State::Parked => 3,
-        State::Backoff => 2,
-        State::Starting | State::Waiting if row.restarts > 0 => 1,
+    let conditions = Conditions::of(rows.iter().map(Cow::Borrowed), clock::wall());
+    let urgent = |row: &Row| match (conditions.get(row).condition, row.state) {
+        // The cause is the service, not the running supervisor above it or the sibling that waits for it.
+        (_, State::Up | State::Starting) if row.kind == Kind::Supervisor => 0,
+        (_, State::Starting | State::Waiting) => u8::from(row.restarts > 0),
+        (Condition::Failed, State::Parked) => 4,
+        (Condition::Failed, _) if row.kind == Kind::Supervisor => 4,
+        (Condition::Failed, _) => 3,
+        (Condition::Degraded, _) => 2,
         _ => 0,
     };
     let needs = |row: &Row| Subject {

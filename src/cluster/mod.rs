@@ -31,6 +31,7 @@ pub mod messages;
 /// Its name in version 0.1.
 #[doc(hidden)]
 pub use messages as words;
+mod conditions;
 mod network;
 mod saved;
 mod task;
@@ -203,10 +204,12 @@ impl Prepared {
         let node = self.node.clone();
         let (asks, asked) = unbounded_channel();
         let members = store.clone();
+        let observed = kernel.clone();
         let (os, of_kernel, of_record) = (self.os.clone(), kernel.clone(), record.clone());
         let (task, view) = task::Task::new(self, kernel, record, store, mail);
         let looks = looks::AgentChecks::new(os, of_kernel, of_record, node.clone(), view.clone());
         let handle = Handle { node, asks, view, store: members, looks: looks.clone() };
+        tokio::spawn(conditions::publish(handle.clone(), observed));
         (handle, tokio::spawn(task.run(asked, looks)))
     }
 }

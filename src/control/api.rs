@@ -1,5 +1,6 @@
 //! What the server needs of a running daemon; the runtime's handle has it, and tests have one without processes.
 
+use std::borrow::Cow;
 use std::future::Future;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use crate::os::Members;
 use crate::os::pressure;
 use crate::plan::Plan;
 use crate::record::Line;
+use crate::record::condition::json_array;
 use crate::record::fact::FactLine;
 use crate::record::why::Why;
 use crate::runtime::apply::{Refused, Reload, Wanted};
@@ -27,6 +29,11 @@ pub trait DaemonApi: Clone + Send + Sync + 'static {
     /// Its rows, one after the other.
     fn each_row(&self, look: &mut dyn FnMut(&Row)) {
         self.view().rows().for_each(look);
+    }
+    /// Returns the rows at and below `top` with their conditions, as a JSON array.
+    fn status_json(&self, top: &str) -> Vec<u8> {
+        let view = self.view();
+        json_array(|| view.rows().map(Cow::Borrowed), top, |path| self.dropped(path))
     }
     /// Resolves when the view has all that was told so far.
     fn caught_up(&self) -> impl Future<Output = ()> + Send {
@@ -116,8 +123,8 @@ impl DaemonApi for Handle {
         self.view()
     }
 
-    fn each_row(&self, look: &mut dyn FnMut(&Row)) {
-        self.each_row(look);
+    fn status_json(&self, top: &str) -> Vec<u8> {
+        self.status_json(top)
     }
 
     async fn caught_up(&self) {

@@ -100,7 +100,7 @@ pub struct Shown {
 pub struct Memory {
     /// How much.
     pub bytes: u64,
-    /// Of its whole control group; else the proportional set size of its main process.
+    /// Of its whole control group; otherwise the sum of the proportional set sizes of its processes.
     pub group: bool,
 }
 

@@ -1,6 +1,5 @@
 //! The daemon's side: routes, and who is let in.
 
-use std::borrow::Cow;
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -29,7 +28,6 @@ use crate::cluster;
 use crate::record::Who;
 use crate::record::format::{is_within, printable};
 use crate::runtime::own_unit::OwnUnit;
-use crate::runtime::view::Row;
 use crate::settings::Setting;
 
 /// What a daemon is told about its socket.
@@ -327,25 +325,7 @@ async fn status<H: DaemonApi>(
 ) -> Result<Response, Problem> {
     params.finish()?;
     let top = one_or_all(&server.daemon, path.map(|Path(path)| path))?;
-    let mut text = vec![b'['];
-    server.daemon.each_row(&mut |row| {
-        if !is_within(&row.path, &top) {
-            return;
-        }
-        let row = match server.daemon.dropped(&row.path) {
-            dropped if dropped > row.dropped_lines => {
-                Cow::Owned(Row { dropped_lines: dropped, ..row.clone() })
-            }
-            _ => Cow::Borrowed(row),
-        };
-        if text.len() > 1 {
-            text.push(b',');
-        }
-        // Into memory: nothing can fail.
-        let _ = serde_json::to_writer(&mut text, &row);
-    });
-    text.push(b']');
-    Ok(written(StatusCode::OK, text))
+    Ok(written(StatusCode::OK, server.daemon.status_json(&top)))
 }
 
 async fn find<H: DaemonApi>(

@@ -1,5 +1,6 @@
 //! One child in detail: what `status PATH` prints besides its row.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -13,8 +14,10 @@ use super::message::{Problem, Run, Shown};
 use super::params::Params;
 use super::server::{ServerState, aside, json, one};
 use super::siblings;
+use crate::os::clock;
 use crate::plan::resources::LIMITS;
 use crate::plan::{Check, Health, Plan, WorkerPlan, hide};
+use crate::record::condition::{Conditions, Status};
 use crate::record::fact::{self, FactLine};
 use crate::record::format::{is_within, span};
 use crate::record::kinds::FactKind;
@@ -58,7 +61,12 @@ pub(super) async fn show<H: DaemonApi>(
         goes_along: siblings::goes_along(plan.as_deref(), &path),
         stays_up: siblings::stays_up(plan.as_deref(), &path),
     };
-    Ok(json(StatusCode::OK, &shown))
+    let conditions = Conditions::of(view.rows().map(Cow::Borrowed), clock::wall());
+    let rows: Vec<Status<'_>> =
+        shown.rows.iter().map(|row| Status { row, verdict: conditions.get(row) }).collect();
+    let mut response = serde_json::json!(shown);
+    response["rows"] = serde_json::json!(rows);
+    Ok(json(StatusCode::OK, &response))
 }
 
 /// What the plan says of one path.

@@ -23,7 +23,6 @@ use super::resolve;
 use super::upgrade::Upgrades;
 use crate::record::format::is_within;
 use crate::runtime::Handle;
-use crate::runtime::view::Row;
 use crate::settings::Setting;
 
 /// A daemon that does not answer within this time is taken for hung; who does not ask is hung up on.
@@ -126,10 +125,7 @@ fn answer(handle: &Handle, request: &str) -> (u16, Vec<u8>) {
         ("GET", place) if place == "/v1/status" || place.starts_with("/v1/status/") => {
             let asked = place["/v1/status".len()..].trim_start_matches('/');
             match within(asked) {
-                Ok(top) => {
-                    let rows: Vec<&Row> = view.rows().filter(|row| is_within(&row.path, &top)).collect();
-                    told(&rows)
-                }
+                Ok(top) => (200, [handle.status_json(&top), vec![b'\n']].concat()),
                 Err(problem) => refuse(400, problem),
             }
         }

@@ -220,6 +220,8 @@ async fn live(args: Args, os: &Os, runs: &Cell<bool>, kept: &OnceCell<Record>) -
     tracing::info!(found = os.found().len(), socket = %args.socket.display(), "the daemon has its records and its socket");
     runs.set(true);
     let (handle, ended) = runtime::start(kernel_config, plans).await;
+    #[cfg(feature = "full")]
+    watch.iter().for_each(|watch| watch.observe(&handle));
     let mut joined = member.map(|member| member.join(handle.clone(), handle.record().clone()));
     let cluster = joined.as_ref().map(|joined| joined.handle.clone());
     #[cfg(feature = "full")]

@@ -47,7 +47,7 @@ pub enum Pressure {
 pub enum Memory {
     /// `memory.current` of its control group.
     Group(u64),
-    /// Proportional set size of its main process.
+    /// The sum of the proportional set sizes of its processes.
     Main(u64),
 }
 
@@ -63,7 +63,28 @@ impl Os {
         let current = self.client.group(path, generation).and_then(|group| {
             fs::read_to_string(group.home().join("memory.current")).ok()?.trim().parse().ok()
         });
-        current.map(Memory::Group).or_else(|| proportional(pid).map(Memory::Main))
+        current
+            .map(Memory::Group)
+            .or_else(|| self.memory_of_processes(path, generation, pid).map(Memory::Main))
+    }
+
+    /// Returns the memory of a generation whose cgroup has no memory controller. Proportional set sizes are added up, so
+    /// that pages which forked workers share are counted once.
+    pub(super) fn memory_of_processes(&self, path: &str, generation: u64, pid: i32) -> Option<u64> {
+        let processes = match self.client.group(path, generation) {
+            Some(group) => group.all_processes(),
+            None => {
+                let mut found = vec![pid];
+                let mut next = 0;
+                while let Some(&parent) = found.get(next) {
+                    found.extend(super::process_tree::children(parent));
+                    next += 1;
+                }
+                found
+            }
+        };
+        let others = processes.into_iter().filter(|&other| other != pid).filter_map(proportional);
+        Some(proportional(pid)? + others.sum::<u64>())
     }
 }
 

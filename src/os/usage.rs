@@ -54,7 +54,7 @@ impl Os {
         let own = |all: u64| self.client.own_time(path, generation, all, time_of);
         Usage {
             cpu_us: group.cpu_us.map(own).or_else(|| processor_time(pid)),
-            memory: group.memory.or_else(|| resident(pid)),
+            memory: group.memory.or_else(|| self.memory_of_processes(path, generation, pid)),
             tasks: group.tasks.or_else(|| threads(pid)),
             ..group
         }
@@ -172,13 +172,6 @@ fn threads(pid: i32) -> Option<u64> {
     stat(pid)?.get(17).copied()
 }
 
-fn resident(pid: i32) -> Option<u64> {
-    let pages: u64 =
-        fs::read_to_string(format!("/proc/{pid}/statm")).ok()?.split(' ').nth(1)?.parse().ok()?;
-    let page = nix::unistd::sysconf(nix::unistd::SysconfVar::PAGE_SIZE).ok()??;
-    Some(pages * u64::try_from(page).ok()?)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -214,8 +207,7 @@ mod tests {
     fn without_a_group_the_main_process_speaks() {
         let own = i32::try_from(std::process::id()).unwrap_or(0);
         assert!(processor_time(own).is_some());
-        assert!(resident(own).is_some_and(|bytes| bytes > 100_000));
         assert!(threads(own).is_some_and(|threads| (1..100_000).contains(&threads)));
-        assert_eq!((resident(0), threads(0)), (None, None));
+        assert_eq!(threads(0), None);
     }
 }

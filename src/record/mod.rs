@@ -14,6 +14,7 @@
 
 mod access;
 pub mod availability;
+pub(crate) mod condition;
 pub mod console;
 mod device;
 pub mod fact;

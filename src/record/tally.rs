@@ -80,6 +80,7 @@ impl Tally {
             FactKind::Starting
                 | FactKind::Ready
                 | FactKind::Ended
+                | FactKind::Sick
                 | FactKind::StartFailed
                 | FactKind::Restart
                 | FactKind::DraggedAlong
@@ -100,6 +101,11 @@ impl Tally {
             }
             FactKind::Ended | FactKind::StartFailed => {
                 entry.end = Some(end(fact));
+                return;
+            }
+            // The restart is decided before the process has exited.
+            FactKind::Sick => {
+                entry.end = Some(Restarted::Unhealthy);
                 return;
             }
             FactKind::DraggedAlong => Restarted::Sibling,
@@ -151,8 +157,9 @@ mod tests {
             fact(0, 2, "restart").with("count", 2),
             fact(0, 3, "ended").with("exit_signal", 9).with("error", "killed by the kernel: out of memory"),
             fact(0, 3, "restart").with("count", 3),
-            fact(0, 4, "ended").with("exit_signal", 15).with("reason", "sick"),
+            fact(0, 4, "sick"),
             fact(0, 4, "restart").with("count", 4),
+            fact(0, 4, "ended").with("exit_signal", 15).with("reason", "sick"),
             fact(0, 5, "dragged_along"),
             fact(0, 6, "restart").with("count", 0),
             fact(0, 7, "restarted_by_apply"),

@@ -1,6 +1,6 @@
 //! The published view: what `status` shows, read without asking anybody.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use serde::{Deserialize, Serialize};
 
@@ -62,14 +62,66 @@ impl Row {
     }
 }
 
+/// Returns the row of a service about which nothing is known.
+#[cfg(feature = "full")]
+pub(crate) fn blank(path: &str) -> Row {
+    Row {
+        path: path.to_owned(),
+        kind: Kind::Service,
+        state: State::Stopped,
+        pid: None,
+        generation: 0,
+        restarts: 0,
+        since: String::new(),
+        reason: None,
+        held: None,
+        next: None,
+        exit: None,
+        strategy: None,
+        order: None,
+        after: Vec::new(),
+        limit: None,
+        waits_for: None,
+        dropped_lines: 0,
+        status_text: None,
+        manual: false,
+        health: None,
+    }
+}
+
 /// The health of what runs. It changes with each check, which publishes nothing: rows share it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(from = "Health", into = "Health")]
-pub struct HealthRecord(Arc<Mutex<Health>>);
+#[serde(from = "Checks", into = "Checks")]
+pub struct HealthRecord(Arc<Mutex<Checks>>);
+
+/// [`Health`] is public and cannot gain fields, so newer figures are stored beside it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Checks {
+    #[serde(flatten)]
+    health: Health,
+    /// The number of checks missed since the last successful one. Older daemons do not report it.
+    #[serde(default)]
+    failing: u32,
+}
+
+impl From<Checks> for HealthRecord {
+    fn from(mut checks: Checks) -> HealthRecord {
+        if checks.health.good == 0 {
+            checks.failing = checks.health.asked;
+        }
+        HealthRecord(Arc::new(Mutex::new(checks)))
+    }
+}
+
+impl From<HealthRecord> for Checks {
+    fn from(record: HealthRecord) -> Checks {
+        record.lock().clone()
+    }
+}
 
 impl From<Health> for HealthRecord {
     fn from(health: Health) -> HealthRecord {
-        HealthRecord(Arc::new(Mutex::new(health)))
+        Checks { health, failing: 0 }.into()
     }
 }
 
@@ -128,7 +180,24 @@ pub use HealthRecord as Pulse;
 impl HealthRecord {
     /// What is known now.
     pub fn now(&self) -> Health {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.lock().health.clone()
+    }
+
+    /// Returns the number of checks missed since the last successful one.
+    pub(crate) fn failing(&self) -> u32 {
+        self.lock().failing
+    }
+
+    /// Counts the result of one check.
+    pub(crate) fn count_check(&self, succeeded: bool) {
+        let mut checks = self.lock();
+        checks.health.asked = checks.health.asked.saturating_add(1);
+        checks.health.good = checks.health.good.saturating_add(succeeded.into());
+        checks.failing = if succeeded { 0 } else { checks.failing.saturating_add(1) };
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Checks> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Why the last answer was missed.
@@ -138,7 +207,7 @@ impl HealthRecord {
 
     /// Changes what is known.
     pub fn change(&self, change: impl FnOnce(&mut Health)) {
-        change(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        change(&mut self.lock().health);
     }
 }
 

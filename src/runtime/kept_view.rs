@@ -2,7 +2,6 @@
 //! [`Row`] with room for all that may be said takes four hundred. The [`View`] is made of them when somebody asks, and is gone
 //! when nobody has it any more.
 
-#[cfg(feature = "full")]
 use std::borrow::Cow;
 use std::num::NonZero;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -10,6 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use woodward_engine::Exit;
 
 use super::view::{Kind, Limit, Row, State, View};
+use crate::record::condition::Count;
 use crate::record::format::{exit, rfc3339};
 
 /// One publication.
@@ -64,7 +64,6 @@ impl KeptView {
     }
 
     /// Whole rows, one after the other: all together those of ten thousand services take megabytes.
-    #[cfg(feature = "full")]
     pub(super) fn rows(&self) -> impl Iterator<Item = Cow<'_, Row>> {
         self.chunks.iter().flat_map(|chunk| chunk.iter()).map(|row| match row {
             KeptRow::Plain(row) => Cow::Owned(row.whole()),
@@ -72,21 +71,18 @@ impl KeptView {
         })
     }
 
-    /// How many services are as planned, how many there are, and whether nothing is on its way up or down.
+    /// Returns how many services are up, how many are supposed to run, and whether nothing is starting or stopping.
     pub(super) fn count(&self) -> (usize, usize, bool) {
-        let (mut up, mut all, mut settled) = (0, 0, true);
+        let (mut count, mut settled) = (Count::default(), true);
         for row in self.chunks.iter().flat_map(|chunk| chunk.iter()) {
-            let (kind, state, is_as_planned) = match row {
-                KeptRow::Plain(row) => (row.kind, row.state, matches!(row.state, State::Up | State::Done)),
-                KeptRow::Whole(row) => (row.kind, row.state, row.is_as_planned()),
+            let (kind, state, manual) = match row {
+                KeptRow::Plain(row) => (row.kind, row.state, false),
+                KeptRow::Whole(row) => (row.kind, row.state, row.manual),
             };
-            if kind != Kind::Supervisor {
-                up += usize::from(is_as_planned);
-                all += 1;
-            }
+            count += Count::of_one(kind, state, manual);
             settled &= !matches!(state, State::Waiting | State::Starting | State::Backoff | State::Stopping);
         }
-        (up, all, settled)
+        (count.up, count.total, settled)
     }
 }
 
@@ -183,7 +179,7 @@ mod tests {
 
     #[test]
     fn services_are_counted_and_supervisors_are_not() {
-        assert_eq!(kept().count(), (2, 3, true));
+        assert_eq!(kept().count(), (1, 2, true));
         let stopping = KeptRow::Plain(plain("t/a", State::Stopping));
         assert_eq!(KeptView::new(1, "".into(), vec![Arc::new(vec![stopping])]).count(), (0, 1, false));
     }

@@ -68,8 +68,6 @@ use inbox::{Inbox, Input};
 use kept_view::KeptView;
 use running_plan::RunningPlan;
 use task::Tasks;
-#[cfg(feature = "full")]
-use view::Row;
 use view::View;
 
 /// What the rest of the program sees of a running kernel. Cheap to clone.
@@ -204,13 +202,22 @@ impl Handle {
         }
     }
 
-    /// The rows of [`Handle::view`], one after the other.
+    /// Returns the current conditions of all trees.
     #[cfg(feature = "full")]
-    pub(crate) fn each_row(&self, look: &mut dyn FnMut(&Row)) {
-        match self.clock_set() {
-            None => self.view.load().rows().for_each(|row| look(&row)),
-            Some(_) => self.view().rows().for_each(look),
+    pub(crate) fn conditions(&self) -> crate::record::condition::Conditions {
+        crate::record::condition::Conditions::of(self.view.load().rows(), clock::wall())
+    }
+
+    /// Returns the rows at and below `top` with their conditions, as a JSON array.
+    pub(crate) fn status_json(&self, top: &str) -> Vec<u8> {
+        use crate::record::condition::json_array;
+        let dropped = |path: &str| self.record().dropped(path);
+        if self.clock_set().is_some() {
+            let view = self.view();
+            return json_array(|| view.rows().map(std::borrow::Cow::Borrowed), top, dropped);
         }
+        let kept = self.view.load_full();
+        json_array(|| kept.rows(), top, dropped)
     }
 
     /// By how much the rows were written by another clock, as somebody has set it: the kernel tells them anew.

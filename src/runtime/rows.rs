@@ -5,6 +5,7 @@ use std::num::NonZero;
 use std::sync::Arc;
 use std::time::Duration;
 
+use woodward_engine::effect::TreeEnd;
 use woodward_engine::view::{self, Hold};
 use woodward_engine::{ByApply, Engine, Exit, Fact, FailedStart, Incident, Reason, Time, What, spec};
 
@@ -15,6 +16,7 @@ use super::table::{Account, Table};
 use super::view::{Exhausted, HealthRecord, Held, Kind, Limit, Row, State};
 use super::worker::StartError;
 use crate::os::clock;
+use crate::record::condition::{GAVE_UP, NORMAL_EXIT, STOPPED_BY};
 use crate::record::fact::{probe, strategy};
 use crate::record::format::{exit, leaf, parent, rfc3339, signal, span};
 
@@ -56,6 +58,8 @@ struct Annotation {
     delay: Option<Duration>,
     /// Why its last start failed that did.
     error: Option<StartError>,
+    /// For a supervisor, the latest failure below it: `site/web: exit 1`.
+    failure_below: Option<Box<(Incident, String)>>,
 }
 
 impl Annotations {
@@ -73,6 +77,12 @@ impl Annotations {
             What::Held { .. } | What::StoppedByHand => self.set_hand(path, who.cloned()),
             What::Released | What::StartedByHand => self.set_hand(path, None),
             What::Backoff { until, .. } => self.of(path).delay = Some(until.since(clock::now())),
+            What::TreeEnded { how } => return self.tree_ended(path, fact.incident, how),
+            What::Starting => {
+                if let Some(cause) = self.gave_up(path) {
+                    self.set_reason(path, Some(format!("restarted after it {GAVE_UP}{cause}")));
+                }
+            }
             _ => {}
         }
         let by = |what: &str| who.map_or(format!("{what} by hand"), |who| format!("{what} by {who}"));
@@ -88,6 +98,12 @@ impl Annotations {
         };
         let reason = match fact.what {
             _ if left_behind => "went into the background and was killed".to_owned(),
+            // The cause says more than the exit reason of a supervisor, which is always `shutdown`.
+            What::Ended { asked: false, .. } | What::StartFailed { .. } | What::LimitExceeded { .. }
+                if self.gave_up(path).is_some() =>
+            {
+                self.reason(path).unwrap_or_default().to_owned()
+            }
             What::Ended { reason: Reason::NotReady, .. } => late(),
             What::Ended { asked: false, .. } if error.is_some() => error.unwrap_or_default().to_owned(),
             What::Ended { exit: Exit::Signal(number), asked: false, .. } => {
@@ -101,7 +117,10 @@ impl Annotations {
             What::StartFailed { why: FailedStart::Error } => {
                 error.unwrap_or("could not be started").to_owned()
             }
-            What::StartFailed { why: FailedStart::Child } => "a child of it could not be started".to_owned(),
+            What::StartFailed { why: FailedStart::Child } => {
+                let cause = self.failure_below(path).map(|(_, cause)| cause.as_str());
+                format!("{GAVE_UP}{}", cause.unwrap_or("a child could not be started"))
+            }
             What::Restart { count: 0, .. } => by("restarted"),
             // Neither a fault of its own nor a word about it: what is above it was stopped or started.
             What::Ended { .. } | What::Starting => return self.follow(path, fact),
@@ -112,14 +131,15 @@ impl Annotations {
             What::StoppedByHand => by("stopped"),
             What::StartedByHand => by("started"),
             What::LimitExceeded { .. } => {
-                let Some(account) = account else { return };
                 let last = self
                     .by_path
                     .get(path)
                     .and_then(|annotation| annotation.reason.as_deref())
                     .unwrap_or("ended");
-                let period = span(Duration::from_secs(account.period.into()));
-                format!("{last}, {} times in {period}", account.intensity.saturating_add(1))
+                account.map_or(last.to_owned(), |account| {
+                    let period = span(Duration::from_secs(account.period.into()));
+                    format!("{last}, {} times in {period}", account.intensity.saturating_add(1))
+                })
             }
             _ => return,
         };
@@ -134,7 +154,52 @@ impl Annotations {
             _ => format!("restarted with {}", leaf(path)),
         };
         self.of(path).below = Some((fact.incident, below));
+        self.blame(path, fact, &reason);
         self.set_reason(path, Some(reason));
+    }
+
+    /// Passes a failure of `path` up, so that a supervisor that gives up can name the service that caused it.
+    fn blame(&mut self, path: &str, fact: &Fact, reason: &str) {
+        let gives_up = match fact.what {
+            What::LimitExceeded { then, own_limit } => !(own_limit && then == spec::Exhausted::Park),
+            What::Ended { .. } | What::StartFailed { .. } | What::Sick => false,
+            _ => return,
+        };
+        let cause = reason.strip_prefix(GAVE_UP).map_or_else(|| format!("{path}: {reason}"), str::to_owned);
+        for above in std::iter::successors(parent(path), |path| parent(path)) {
+            self.of(above).failure_below = Some(Box::new((fact.incident, cause.clone())));
+        }
+        if let Some(supervisor) = parent(path).filter(|_| gives_up) {
+            self.set_reason(supervisor, Some(format!("{GAVE_UP}{cause}")));
+        }
+    }
+
+    /// Makes the reason of a root say whether its tree failed.
+    fn tree_ended(&mut self, path: &str, incident: Incident, how: TreeEnd) {
+        let below = self.failure_below(path);
+        let cause = match how {
+            TreeEnd::Stopped if self.gave_up(path).is_some() => return self.set_reason(path, None),
+            TreeEnd::Stopped | TreeEnd::Shutdown => return,
+            TreeEnd::Essential(Exit::Code(0) | Exit::Reason(Reason::Normal)) => return,
+            _ if self.gave_up(path).is_some() => return,
+            TreeEnd::Essential(end) => match below.filter(|(of, _)| *of == incident) {
+                Some((_, cause)) => format!("essential service {cause}"),
+                None => format!("an essential service failed: {}", exit(end)),
+            },
+            TreeEnd::GaveUp | TreeEnd::Failover | TreeEnd::Reboot => {
+                below.map_or("a service failed", |(_, cause)| cause).to_owned()
+            }
+        };
+        self.set_reason(path, Some(format!("{GAVE_UP}{cause}")));
+    }
+
+    fn failure_below(&self, path: &str) -> Option<&(Incident, String)> {
+        self.by_path.get(path)?.failure_below.as_deref()
+    }
+
+    /// Returns the cause if `path` is a supervisor that gave up and has not been started since.
+    pub(super) fn gave_up(&self, path: &str) -> Option<&str> {
+        self.reason(path)?.strip_prefix(GAVE_UP)
     }
 
     /// It ended because it was asked to, or starts: the reason is that of the nearest one above it in this incident. What an
@@ -144,7 +209,7 @@ impl Annotations {
             let (incident, below) = self.by_path.get(path)?.below.as_ref()?;
             (*incident == fact.incident).then(|| below.clone())
         };
-        if of_now(path).is_some() {
+        if of_now(path).is_some() || self.gave_up(path).is_some() {
             return;
         }
         let above = std::iter::successors(parent(path), |path| parent(path)).find_map(of_now);
@@ -268,6 +333,7 @@ impl Annotations {
             && row.hold.is_none()
             && row.next.is_none()
             && !row.manual
+            && !row.stopped_by_hand
             && waits_for.is_none()
             && account.is_none()
             && after.is_empty()
@@ -289,7 +355,7 @@ impl Annotations {
         let held = row
             .hold
             .map(|hold| held(hold, annotation.and_then(|annotation| annotation.hand.as_ref()), &moment));
-        let reason = annotation.and_then(|annotation| annotation.reason.clone());
+        let reason = shown_reason(row, state, annotation);
         let whole = Row {
             after: after.to_vec(),
             path,
@@ -319,6 +385,23 @@ impl Annotations {
         };
         KeptRow::Whole(Arc::new(whole))
     }
+}
+
+/// Returns the reason of a row. For a row that is down it must tell a requested stop and a success from a failure, because
+/// the condition is computed from it.
+fn shown_reason(row: &view::Row, state: State, annotation: Option<&Annotation>) -> Option<String> {
+    let reason = annotation.and_then(|annotation| annotation.reason.clone());
+    let is_down = matches!(state, State::Stopping | State::Stopped) && !row.manual;
+    if is_down && row.stopped_by_hand && !reason.as_ref().is_some_and(|text| text.starts_with(STOPPED_BY)) {
+        let who = annotation.and_then(|annotation| annotation.hand.as_ref());
+        return Some(format!("{STOPPED_BY}{}", who.map_or("hand".to_owned(), Who::to_string)));
+    }
+    let is_declared_success = state == State::Stopped
+        && row.key.is_some()
+        && !row.stopped_by_hand
+        && row.reason == Some(Reason::Normal)
+        && row.exit != Some(Exit::Code(0));
+    reason.map(|reason| if is_declared_success { reason + NORMAL_EXIT } else { reason })
 }
 
 /// A task that came back by itself has done what it was there for.

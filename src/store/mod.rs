@@ -54,6 +54,21 @@ pub trait Store: Send + Sync {
         Box::pin(std::future::ready(Answer::Unknown))
     }
 
+    /// Like [`Store::commit`], but stores `note` with every group state that the transaction writes. A note is only for
+    /// display, and the next write of that state drops it. Earlier releases ignore it.
+    #[doc(hidden)]
+    fn commit_with_note(&self, transaction: Transaction, note: serde_json::Value) -> Later<Answer> {
+        let _ = (transaction, note);
+        Box::pin(std::future::ready(Answer::Unknown))
+    }
+
+    /// Returns the note that was last seen with the state of `group`, without sending a request.
+    #[doc(hidden)]
+    fn note(&self, group: &str) -> Option<serde_json::Value> {
+        let _ = group;
+        None
+    }
+
     /// What is known of each member of the store, without asking anybody: for people, and for whoever wants the leader
     /// elsewhere.
     fn members(&self) -> Vec<Seat>;

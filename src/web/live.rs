@@ -28,6 +28,7 @@ use tokio::sync::{Notify, broadcast, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use super::absent::{Absent, History};
 use super::is_refusal;
 use super::past::{self, Past, Sample};
 use crate::control::client::{self, Answers, Endpoint, encode};
@@ -35,6 +36,7 @@ use crate::control::message::{Dropped, Problem};
 use crate::control::places::Host;
 use crate::control::usage::ChildUsage;
 use crate::os::clock;
+use crate::record::condition::{Report, Status};
 use crate::record::view::{Health, Row};
 
 /// Facts come in crowds: what they have changed is looked at together.
@@ -58,11 +60,17 @@ pub struct Live {
     look: Notify,
     found: Mutex<Result<Answers, Problem>>,
     past: Past,
+    absent: Absent,
 }
 
 impl Live {
     /// `socket`: that daemon only.
     pub fn new(socket: Option<PathBuf>, host: Host) -> Arc<Live> {
+        Live::with_history(socket, host, None)
+    }
+
+    /// Like [`Live::new`], with a way to look up trees whose daemon has exited.
+    pub(crate) fn with_history(socket: Option<PathBuf>, host: Host, history: Option<History>) -> Arc<Live> {
         let found =
             Mutex::new(Err(Problem::new(75, "cannot say anything yet: the console has just started")));
         Arc::new(Live {
@@ -72,7 +80,28 @@ impl Live {
             look: Notify::new(),
             found,
             past: Past::default(),
+            absent: Absent::new(history),
         })
+    }
+
+    /// Returns the rows of trees that failed and that none of the `endpoints` runs. If `is_in_doubt`, trees whose condition
+    /// is unknown or that were stopped are included.
+    pub(super) async fn absent(&self, endpoints: &[Endpoint], is_in_doubt: bool) -> Report {
+        self.absent.report(&trees(endpoints), is_in_doubt).await
+    }
+
+    /// Returns the event which tells a page that no daemon answers.
+    async fn away(&self, problem: &Problem) -> Bytes {
+        let mut event = json!(problem);
+        event["rows"] = json!(self.absent(&[], true).await);
+        frame("away", &event.to_string())
+    }
+
+    async fn tell_away(&self, problem: &Problem) {
+        if self.frames.receiver_count() > 0 {
+            // The last page may have been closed meanwhile.
+            let _ = self.frames.send(self.away(problem).await);
+        }
     }
 
     /// The daemons that were there a moment ago; asked anew if there were none.
@@ -108,13 +137,16 @@ impl Live {
                 Ok(answers) => match self.follow(&answers).await {
                     Ok(others) => known = others,
                     Err(problem) => {
-                        self.say("away", &problem);
+                        // The next look finds out whether other daemons remain.
+                        if answers.endpoints.len() == 1 {
+                            self.tell_away(&problem).await;
+                        }
                         // One that answers, and cannot be understood, would be asked without end.
                         sleep(GATHER_TIME).await;
                     }
                 },
                 Err(problem) => {
-                    self.say("away", &problem);
+                    self.tell_away(&problem).await;
                     sleep(RETRY_DELAY).await;
                 }
             }
@@ -136,6 +168,7 @@ impl Live {
     /// Tells what happens until the daemons are others; gives those that are left if some have begun to hang.
     async fn follow(&self, answers: &Answers) -> Result<Option<Answers>, Problem> {
         let Answers { endpoints, silent } = answers;
+        self.absent.see_trees(&trees(endpoints));
         let mut others = pin!(self.others(answers));
         let (sender, mut facts) = mpsc::channel(256);
         let mut followers = JoinSet::new();
@@ -152,16 +185,26 @@ impl Live {
                 let _ = sender.send(Err(outcome.err().unwrap_or_else(|| ended(&socket)))).await;
             });
         }
-        let mut known: Option<Vec<Row>> = None;
+        let mut known: Option<Report> = None;
         loop {
             if self.frames.receiver_count() == 0 {
                 known = None;
             } else {
-                let told = client::ask_all::<Vec<Row>>(endpoints, "/v1/status").await;
+                let told = client::ask_all::<Report>(endpoints, "/v1/status").await;
                 if told.iter().any(Result::is_err) {
+                    // The events of an exiting daemon say why it exits, and may not have been read yet.
+                    while let Ok(Some(Ok(fact))) = tokio::time::timeout(GATHER_TIME, facts.recv()).await {
+                        self.absent.see_event(&fact);
+                        if endpoints.len() > 1 && facts.is_empty() {
+                            break;
+                        }
+                    }
                     return answers.without_silent(told).map(Some);
                 }
-                let rows = told.into_iter().flatten().flatten().collect();
+                let mut rows = Report::default();
+                told.into_iter().flatten().for_each(|report| rows.extend(report));
+                self.absent.see_rows(&rows);
+                rows.extend(self.absent(endpoints, silent.is_some()).await);
                 known = Some(self.tell(endpoints, silent.as_ref(), known.take(), rows));
             }
             tokio::select! {
@@ -173,7 +216,10 @@ impl Live {
                         match next {
                             // Some were missed: every page looks at everything anew.
                             Some(Ok(fact)) if serde_json::from_str::<Dropped>(&fact).is_ok() => known = None,
-                            Some(Ok(fact)) => self.frame("fact", &fact),
+                            Some(Ok(fact)) => {
+                                self.absent.see_event(&fact);
+                                self.frame("fact", &fact);
+                            }
                             Some(Err(problem)) => return Err(problem),
                             None => return Ok(None),
                         }
@@ -225,17 +271,18 @@ impl Live {
         &self,
         endpoints: &[Endpoint],
         silent: Option<&Problem>,
-        known: Option<Vec<Row>>,
-        rows: Vec<Row>,
-    ) -> Vec<Row> {
-        let same = |known: &Vec<Row>| {
-            known.len() == rows.len() && known.iter().zip(&rows).all(|(known, row)| known.path == row.path)
-        };
+        known: Option<Report>,
+        rows: Report,
+    ) -> Report {
+        let same =
+            |known: &Report| known.rows.iter().map(|row| &row.path).eq(rows.rows.iter().map(|row| &row.path));
         match known.filter(same) {
             Some(known) => {
-                let differs = |(known, row): &(&Row, &Row)| noted(known) != noted(row);
-                let changed = known.iter().zip(&rows).filter(differs).map(|(_, row)| row);
-                let changed: Vec<&Row> = changed.collect();
+                let differs = |(before, now): &(Status<'_>, Status<'_>)| {
+                    before.verdict != now.verdict || noted(before.row) != noted(now.row)
+                };
+                let changed = known.iter().zip(rows.iter()).filter(differs).map(|(_, now)| now);
+                let changed: Vec<Status<'_>> = changed.collect();
                 if !changed.is_empty() {
                     self.say("rows", &changed);
                 }
@@ -284,7 +331,7 @@ impl Live {
         page.send_data(Bytes::from_static(b"retry: 1000\n\n")).await?;
         let away = self.found.lock().unwrap_or_else(PoisonError::into_inner).as_ref().err().cloned();
         if let Some(problem) = away {
-            page.send_data(frame("away", &serde_json::to_string(&problem).unwrap_or_default())).await?;
+            page.send_data(self.away(&problem).await).await?;
         }
         self.look.notify_one();
         let (sender, mut own) = mpsc::channel(16);
@@ -326,8 +373,12 @@ impl Live {
     }
 }
 
+fn trees(endpoints: &[Endpoint]) -> Vec<String> {
+    endpoints.iter().flat_map(|endpoint| endpoint.daemon.trees.clone()).collect()
+}
+
 fn ended(socket: &Path) -> Problem {
-    Problem::new(69, format!("cannot reach the daemon at {}: it has ended", socket.display()))
+    Problem::new(69, format!("cannot reach the daemon at {}: it has exited", socket.display()))
         .hint("woodward run, or systemctl start woodward")
 }
 

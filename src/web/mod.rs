@@ -11,6 +11,8 @@
 //! wants it. [`metrics`] is also what `woodward metrics` prints.
 
 #[cfg(feature = "web")]
+pub(crate) mod absent;
+#[cfg(feature = "web")]
 pub mod access;
 #[cfg(feature = "web")]
 pub mod accounts;

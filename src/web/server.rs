@@ -158,8 +158,13 @@ async fn stream(
 
 /// Without a daemon there is a page all the same: `woodward_up 0`.
 async fn figures(State(console): State<Console>) -> Answer {
-    let told = metrics::read_all(console.live.answers().await.unwrap_or_default()).await;
-    Ok(([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], metrics::text(&told)).into_response())
+    let answers = console.live.answers().await.unwrap_or_default();
+    let endpoints = answers.endpoints.clone();
+    let told = metrics::read_all(answers).await;
+    let answering: Vec<_> = endpoints.into_iter().filter(|endpoint| told.has(endpoint)).collect();
+    let absent = console.live.absent(&answering, told.all.is_empty() || told.silent.is_some()).await;
+    Ok(([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], metrics::text_with_absent(&told, &absent))
+        .into_response())
 }
 
 async fn changes(

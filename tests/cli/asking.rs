@@ -46,7 +46,7 @@ fn a_crash_is_seen_everywhere() {
     kill(pid, libc::SIGKILL);
     bed.wait("both again", |bed| bed.generation("t/pair/second") > before && bed.state("t/pair") == "up");
     bed.wait_until_up();
-    check(&bed, &["status"], 0, &["killed by SIGKILL", "restarted with first", "used 1"]);
+    check(&bed, &["status"], 0, &["killed by SIGKILL", "restarted with first", "1 of "]);
     let killed = format!("pid {pid}");
     check(&bed, &["events"], 0, &["t/pair/first", "ended: SIGKILL", "rest_for_one", &killed]);
     check(&bed, &["why", "second"], 0, &["t/pair/second", "t/pair/first", "SIGKILL"]);
@@ -172,12 +172,7 @@ fn the_last_known_state_outlives_the_daemon() {
     kill(bed.daemon(), libc::SIGTERM);
     bed.wait_for_the_end();
     let state = bed.path().join("state").to_str().expect("UTF-8").to_owned();
-    check(
-        &bed,
-        &["status", "--state", &state],
-        69,
-        &["t: not running", "nothing of it is left", "last seen"],
-    );
+    check(&bed, &["status", "--state", &state], 69, &["t: not running", "no processes left", "last seen"]);
     check(&bed, &["events", "--state", &state, "web"], 69, &["t/web", "started", "not running"]);
     check(&bed, &["why", "--state", &state, "web"], 69, &["not running", "t/web"]);
 }

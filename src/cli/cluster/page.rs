@@ -3,8 +3,10 @@
 use super::super::style::{Colour, Style, WIDTH, blanks, watch, width, wrap};
 use super::super::target::Target;
 use super::{Member, as_json};
+use crate::control::cluster::condition::{ClusterReport, is_retired};
 use crate::control::cluster::sheet::{self, Away, Node, Part, Seen, Sheet, Word};
 use crate::diagnostic::durations::{lasted, tenths};
+use crate::record::condition::Condition;
 use crate::report::{self, Code, Failure};
 use crate::store::etcd::{is_full, is_locked};
 
@@ -29,8 +31,9 @@ const LAST: usize = 48;
 /// Shows it.
 pub fn run(args: &Args) -> Result<Code, Failure> {
     let show = || {
-        let sheet = Member::find(&args.target)?.sheet;
-        if args.json { as_json(&sheet) } else { Ok(page(&sheet, Style::here())) }
+        let member = Member::find(&args.target)?;
+        let report = member.get("/v1/cluster")?.unwrap_or_else(|| ClusterReport::from(member.sheet));
+        if args.json { as_json(&report) } else { Ok(page(&report, Style::here())) }
     };
     if args.watch {
         watch(show);
@@ -40,8 +43,9 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
 }
 
 /// The page. Lines end with newlines and fit 80 columns.
-pub fn page(sheet: &Sheet, style: Style) -> String {
-    let mut out = head(sheet, style);
+pub fn page(report: &ClusterReport, style: Style) -> String {
+    let sheet = &report.sheet;
+    let mut out = head(report, style);
     let heading = |first: &str, second: &str, third: &str, last: &str| {
         let left = format!("{first}{}{second}", blanks(SECOND.saturating_sub(width(first))));
         let gap = THIRD.saturating_sub(width(&left) + width(third));
@@ -58,7 +62,7 @@ pub fn page(sheet: &Sheet, style: Style) -> String {
     }
     out.push_str(&heading("group", "node", "for", "why"));
     for part in &sheet.groups {
-        out.push_str(&group_lines(sheet, part, style));
+        out.push_str(&group_lines(report, part, style));
     }
     if sheet.groups.is_empty() {
         out.push_str("no tree has [failover]\n");
@@ -68,7 +72,9 @@ pub fn page(sheet: &Sheet, style: Style) -> String {
 }
 
 /// `cluster woodward seen from gas01: degraded, 2 of 3 groups up`.
-fn head(sheet: &Sheet, style: Style) -> String {
+fn head(report: &ClusterReport, style: Style) -> String {
+    let sheet = &report.sheet;
+    let is_unwell = |part: &Part| sheet.is_up(part) && report.verdict(part).condition != Condition::Healthy;
     let up = sheet.groups.iter().filter(|part| sheet.is_up(part)).count();
     let all = sheet.groups.iter().filter(|part| !is_retired(sheet, part)).count();
     let count = format!("{up} of {all} group{} up", if all == 1 { "" } else { "s" });
@@ -80,7 +86,7 @@ fn head(sheet: &Sheet, style: Style) -> String {
         }
         () if sheet.pause.is_some() => ("paused", Colour::Cyan),
         () if sheet.maintenance.is_some() => ("maintenance", Colour::Cyan),
-        () if up < all => ("degraded", Colour::Yellow),
+        () if up < all || sheet.groups.iter().any(is_unwell) => ("degraded", Colour::Yellow),
         () if dead => ("running, without all nodes", Colour::Yellow),
         () => ("running", Colour::Green),
     };
@@ -237,16 +243,17 @@ fn member_line(member: &sheet::Member, style: Style) -> String {
     out
 }
 
-fn group_lines(sheet: &Sheet, part: &Part, style: Style) -> String {
+fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
+    let (sheet, verdict) = (&report.sheet, report.verdict(part));
     let phase = part.phase.as_deref();
     let trouble = not_at_work(sheet, part);
-    let (mark, colour) = match (&part.node, phase) {
-        (None, _) if part.why.starts_with("stopped") || is_retired(sheet, part) => ("-", Colour::Dim),
-        (None, _) => ("!", Colour::BoldRed),
-        (Some(_), _) if trouble.is_some() => ("!", Colour::BoldRed),
-        (Some(_), Some("active")) => (dot(style), Colour::Green),
-        (Some(_), _) => ("~", Colour::Yellow),
+    let mark = match verdict.condition {
+        Condition::Healthy => dot(style),
+        Condition::Starting => "~",
+        Condition::Stopped => "-",
+        Condition::Degraded | Condition::Failed | Condition::Unknown => "!",
     };
+    let colour = crate::cli::page::colour(verdict.condition);
     let mut why: Vec<String> = Vec::new();
     match phase {
         Some("active") | None => {}
@@ -273,6 +280,11 @@ fn group_lines(sheet: &Sheet, part: &Part, style: Style) -> String {
     };
     let node = part.node.as_deref().unwrap_or("-");
     let mut out = row(style.paint(colour, mark), [&part.group, node, &time, &why.join("; ")]);
+    if sheet.is_up(part) && verdict.condition != Condition::Healthy {
+        let count = verdict.services.map(|count| format!(", {count}")).unwrap_or_default();
+        let text = format!("{}{count}: {}", verdict.condition.name(), verdict.reason);
+        wrap(&text, WIDTH - 4).iter().for_each(|line| out.push_str(&format!("    {line}\n")));
+    }
     if !part.differ.is_empty() {
         let text = format!("other versions of its tree on {}", part.differ.join(", "));
         wrap(&text, WIDTH - 4).iter().for_each(|line| out.push_str(&format!("    {line}\n")));
@@ -285,15 +297,6 @@ fn group_lines(sheet: &Sheet, part: &Part, style: Style) -> String {
         }
     }
     out
-}
-
-/// Its tree was taken off all nodes, and the register alone remembers it: nobody misses it.
-fn is_retired(sheet: &Sheet, part: &Part) -> bool {
-    let is_there = |node: &Node| node.trees.contains(&part.group);
-    sheet.engine.is_none()
-        && part.node.is_none()
-        && part.candidates.is_empty()
-        && !sheet.nodes.iter().any(is_there)
 }
 
 /// Why nothing of a group is at work though it has a node, in a clause; `None`: it is, as far as is known.

@@ -94,6 +94,7 @@ fn drawn() -> Vec<Row> {
 fn render(rows: &[Row], all: bool, style: Style) -> String {
     let text = page(&Page {
         rows,
+        conditions: &conditions(rows),
         host: "gas01",
         daemon: "woodward 0.1",
         left: None,
@@ -116,19 +117,20 @@ fn the_page_is_as_drawn() {
     acs on gas01: degraded, 35 of 38 up                      up 3d 4h, woodward 0.1
                                     pid     for  restarts
     ● naming                       4211   3d 4h         0
-    ! interface-repository            -     12m         4  parked, again in 3m:
+    ! interface-repository            -     12m         4  parked, retry in 3m:
     │                                                      exit 1, 4 times in 10m
     ● notify                       4230   3d 4h         0
-    ● logging        rest_for_one         3d 4h         2  limit 5 in 1m: used 2
+    ● logging        rest_for_one         3d 4h         2  2 of 5 restarts in 1m
     │ ● channel                   91223     41s         2  killed by SIGKILL
     │ ● logger                    91240     40s         2  restarted with channel
     ~ manager                     91310      2s         1  starting, 2 of 50s: log
     │                                                      "Manager Application …"
     = containers     one_for_one            25m         0  held by ana until 04:00:
-    │ ● 31 of 32 up                                        "mirror is being moved"
+    │                                                      "mirror is being moved"
+    │ ● 31 of 32 up
     │ - MountContainer                -      9m         0  stopped by ana
 
-    why: woodward why interface-repository    lines: woodward logs -n 20 manager
+    why: woodward why interface-repository    logs: woodward logs -n 20 manager
     "#);
 }
 
@@ -140,10 +142,10 @@ fn ascii_where_the_locale_is_not_utf8() {
     acs on gas01: degraded, 35 of 38 up                      up 3d 4h, woodward 0.1
                                     pid     for  restarts
     * naming                       4211   3d 4h         0
-    ! interface-repository            -     12m         4  parked, again in 3m:
+    ! interface-repository            -     12m         4  parked, retry in 3m:
     |                                                      exit 1, 4 times in 10m
     * notify                       4230   3d 4h         0
-    * logging        rest_for_one         3d 4h         2  limit 5 in 1m: used 2
+    * logging        rest_for_one         3d 4h         2  2 of 5 restarts in 1m
     | * channel                   91223     41s         2  killed by SIGKILL
     | * logger                    91240     40s         2  restarted with channel
     ~ manager                     91310      2s         1  starting, 2 of 50s: log
@@ -174,11 +176,16 @@ fn colours_change_no_column() {
     assert_ne!(coloured, plain);
 }
 
+fn conditions(rows: &[Row]) -> Conditions {
+    Conditions::of(rows.iter().map(std::borrow::Cow::Borrowed), NOW)
+}
+
 fn render_coloured() -> String {
     let style = Style { unicode: true, colour: true };
     let rows = drawn();
     page(&Page {
         rows: &rows,
+        conditions: &conditions(&rows),
         host: "gas01",
         daemon: "woodward 0.1",
         left: None,
@@ -196,7 +203,7 @@ fn a_quiet_crowd_is_one_line() {
     let mut rows = vec![supervisor("t", "one_for_one", DAYS)];
     rows.extend((0..40).map(|n| service(&format!("t/w{n}"), State::Up, 100 + n, 60)));
     insta::assert_snapshot!(render(&rows, false, Style::plain(true)), @r#"
-    t on gas01: running, 40 of 40 up                         up 3d 4h, woodward 0.1
+    t on gas01: running, 40 of 40 up (healthy)               up 3d 4h, woodward 0.1
     ● 40 of 40 up
     "#);
 }
@@ -217,17 +224,17 @@ fn what_is_too_long_goes_on_below() {
     insta::assert_snapshot!(render(&rows, false, Style::plain(true)), @r#"
     t on gas01: degraded, 1 of 2 up                          up 3d 4h, woodward 0.1
                                     pid     for  restarts
-    ● deep           simple_one_for_one      1m         0
-    │ ● rather-long-id                       1m         0  simple_one_for_one
-    │ │ ~ an-identifier-as-long-as-they-come-in-observatories
-    │ │ │                             -      3s         0  to be restarted: cannot
+    ▲ deep           simple_one_for_one      1m         0
+    │ ▲ rather-long-id                       1m         0  simple_one_for_one
+    │ │ ▲ an-identifier-as-long-as-they-come-in-observatories
+    │ │ │                             -      3s         0  restart pending: cannot
     │ │ │                                                  be said in few words,
     │ │ │                                                  neverbrokenanywherenever
     │ │ │                                                  brokenanywhere
     ● next                      4194304      5s         0
 
     why: woodward why an-identifier-as-long-as-they-come-in-observatories
-    lines: woodward logs -n 20 an-identifier-as-long-as-they-come-in-observatories
+    logs: woodward logs -n 20 an-identifier-as-long-as-they-come-in-observatories
     "#);
 }
 
@@ -236,16 +243,17 @@ fn the_head_says_what_the_tree_is() {
     let check = |top: State, child: State, expected: &str| {
         let rows =
             vec![Row { state: top, ..supervisor("t", "one_for_one", DAYS) }, service("t/a", child, 0, 60)];
-        assert_eq!(word(&rows).0, expected, "{top:?} {child:?}");
+        let page = render(&rows, false, Style::plain(true));
+        assert!(page.starts_with(&format!("t on gas01: {expected}, ")), "{top:?} {child:?}: {page}");
     };
     check(State::Up, State::Up, "running");
     check(State::Up, State::Done, "running");
     check(State::Up, State::Parked, "degraded");
     check(State::Starting, State::Waiting, "starting");
     check(State::Starting, State::Backoff, "degraded");
-    check(State::Stopping, State::Stopping, "stopping");
+    check(State::Stopping, State::Stopping, "stopped");
     check(State::Stopped, State::Stopped, "stopped");
-    check(State::Parked, State::Stopped, "gave up");
+    check(State::Parked, State::Stopped, "failed");
 }
 
 #[test]
@@ -254,14 +262,14 @@ fn a_reason_is_one_clause() {
     let told = |row: Row, text: &str| Row { reason: Some(text.to_owned()), ..row };
     let next = |row: Row, ms: u64| Row { next: Some(format::rfc3339(NOW + ms)), ..row };
     check(service("t/a", State::Up, 1, 1), "");
-    check(told(next(service("t/a", State::Backoff, 0, 1), 400), "exit 1"), "again in 400ms: exit 1");
+    check(told(next(service("t/a", State::Backoff, 0, 1), 400), "exit 1"), "restart in 400ms: exit 1");
     check(next(service("t/a", State::Stopping, 1, 2), 8000), "stopping, 2 of 10s");
     check(told(service("t/a", State::Parked, 0, 2), "exit 78"), "parked: exit 78");
     check(
         Row { waits_for: Some("t/cdb".to_owned()), ..service("t/a", State::Waiting, 0, 2) },
-        "waits for cdb",
+        "waiting for cdb",
     );
-    check(service("t/a", State::Waiting, 0, 2), "waits for its turn");
+    check(service("t/a", State::Waiting, 0, 2), "waiting for its turn");
     check(Row { dropped_lines: 12, ..service("t/a", State::Up, 1, 2) }, "12 lines dropped");
     check(Row { status_text: Some("serving".to_owned()), ..service("t/a", State::Up, 1, 2) }, "\"serving\"");
     let held = Held { by: "ana".to_owned(), text: None, until: Some(format::rfc3339(NOW)) };
@@ -289,6 +297,7 @@ fn in_a_narrow_terminal_reasons_stand_below() {
     ];
     let text = page(&Page {
         rows: &rows,
+        conditions: &conditions(&rows),
         host: "gas01",
         daemon: "woodward 0.1",
         left: None,

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
+use crate::record::condition::{Status, Verdict};
 use crate::record::format::{is_within, leaf, parent};
 use crate::runtime::view::{Kind, Row};
 
@@ -11,10 +12,22 @@ use crate::runtime::view::{Kind, Row};
 #[derive(Clone, Debug)]
 pub struct Child {
     pub row: Row,
+    pub verdict: Verdict,
     /// Percent of one processor; `None`: not known yet.
     pub cpu: Option<f64>,
     /// Bytes.
     pub memory: Option<u64>,
+}
+
+impl Child {
+    pub fn status(&self) -> Status<'_> {
+        Status { row: &self.row, verdict: &self.verdict }
+    }
+
+    /// Returns the same child after its daemon has stopped answering.
+    pub fn into_unknown(self) -> Child {
+        Child { verdict: Verdict::unknown(), ..self }
+    }
 }
 
 /// By what the children are sorted.
@@ -92,7 +105,12 @@ impl Board {
         if away.is_some() {
             let tree = |child: &Child| child.row.path.split('/').next().map(str::to_owned);
             let answered: BTreeSet<_> = found.iter().map(tree).collect();
-            found.extend(self.children.drain(..).filter(|child| !answered.contains(&tree(child))));
+            found.extend(
+                self.children
+                    .drain(..)
+                    .filter(|child| !answered.contains(&tree(child)))
+                    .map(Child::into_unknown),
+            );
         }
         (self.children, self.away) = (found, away);
     }
@@ -255,8 +273,12 @@ mod tests {
     use crate::cli::last::blank;
 
     fn board() -> Board {
-        let child =
-            |path: &str, kind, cpu| Child { row: Row { kind, ..blank(path) }, cpu: Some(cpu), memory: None };
+        let child = |path: &str, kind, cpu| Child {
+            row: Row { kind, ..blank(path) },
+            verdict: Verdict::unknown(),
+            cpu: Some(cpu),
+            memory: None,
+        };
         let mut board = Board::new(true);
         let found = vec![
             child("t", Kind::Supervisor, 0.0),

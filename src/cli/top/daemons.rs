@@ -11,15 +11,16 @@ use tokio::time::{Instant, timeout_at};
 
 use super::board::Child;
 use super::{Place, REFRESH_INTERVAL};
+use crate::cli::last;
 use crate::control::client;
 use crate::control::message::Problem;
 use crate::control::usage::ChildUsage;
 use crate::os::clock;
+use crate::record::condition::{Report, Status};
 use crate::report::Code;
-use crate::runtime::view::Row;
 
 /// What a daemon said, and when: microseconds.
-type Answer = Result<(Vec<Row>, Vec<ChildUsage>, u64), Problem>;
+type Answer = Result<(Report, Vec<ChildUsage>, u64), Problem>;
 
 pub struct Daemons<'p> {
     place: &'p Place,
@@ -28,6 +29,8 @@ pub struct Daemons<'p> {
     all: BTreeMap<PathBuf, Daemon>,
     /// Processor time and moment of each generation, microseconds.
     before: HashMap<(String, u64), (u64, u64)>,
+    /// The trees that gave up and whose daemon has exited, with the trees that were running when the history was read.
+    failed: Option<(Vec<String>, Vec<Child>)>,
 }
 
 #[derive(Default)]
@@ -43,7 +46,7 @@ struct Daemon {
 impl<'p> Daemons<'p> {
     pub fn new(place: &'p Place) -> io::Result<Daemons<'p>> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
-        Ok(Daemons { place, runtime, all: BTreeMap::new(), before: HashMap::new() })
+        Ok(Daemons { place, runtime, all: BTreeMap::new(), before: HashMap::new(), failed: None })
     }
 
     /// Everything that is known, with what it uses; and why something is not known any more.
@@ -82,7 +85,15 @@ impl<'p> Daemons<'p> {
         // Of a daemon that is no more nothing is shown, as long as there is another.
         let there =
             daemons().filter(|daemon| daemon.problem.as_ref().is_none_or(|problem| is_silent(&problem)));
-        let found: Vec<Child> = there.flat_map(|daemon| &daemon.children).cloned().collect();
+        let shown = |daemon: &Daemon| -> Vec<Child> {
+            let children = daemon.children.iter().cloned();
+            if daemon.problem.is_some() {
+                children.map(Child::into_unknown).collect()
+            } else {
+                children.collect()
+            }
+        };
+        let mut found: Vec<Child> = there.flat_map(shown).collect();
         let mut away = problems().find(is_silent).map(|problem| problem.error.clone());
         if found.is_empty() && away.is_none() {
             away = problems().next().map(|problem| problem.error.clone());
@@ -93,7 +104,21 @@ impl<'p> Daemons<'p> {
         let known: HashSet<(&str, u64)> =
             found.iter().map(|child| (&*child.row.path, child.row.generation)).collect();
         self.before.retain(|(path, generation), _| known.contains(&(&**path, *generation)));
+        found.extend(self.failed_trees(&found));
         (found, away)
+    }
+
+    /// Returns the rows of the trees that gave up. The history is only read again when a tree comes or goes.
+    fn failed_trees(&mut self, found: &[Child]) -> Vec<Child> {
+        let roots = found.iter().filter(|child| !child.row.path.contains('/'));
+        let running: Vec<String> = roots.map(|root| root.row.path.clone()).collect();
+        self.failed.take_if(|(before, _)| *before != running);
+        let Place { socket, host } = self.place;
+        let (_, failed) = self.failed.get_or_insert_with(|| {
+            let report = last::failed(&last::not_running(host, None, socket.is_some(), &running));
+            (running, children((report, Vec::new(), 0), &mut HashMap::new()))
+        });
+        failed.clone()
     }
 }
 
@@ -105,20 +130,20 @@ async fn ask(socket: PathBuf) -> Answer {
 }
 
 fn children(
-    (rows, usage, now): (Vec<Row>, Vec<ChildUsage>, u64),
+    (report, usage, now): (Report, Vec<ChildUsage>, u64),
     before: &mut HashMap<(String, u64), (u64, u64)>,
 ) -> Vec<Child> {
     let mut usage: HashMap<String, ChildUsage> =
         usage.into_iter().map(|usage| (usage.path.clone(), usage)).collect();
-    let child = |row: Row| {
+    let child = |Status { row, verdict }: Status<'_>| {
         let used = usage.remove(&row.path).and_then(|usage| usage.used).unwrap_or_default();
         let cpu = used.cpu_us.and_then(|time| {
             let (last, at) = before.insert((row.path.clone(), row.generation), (time, now))?;
             Some(time.saturating_sub(last) as f64 * 100.0 / now.saturating_sub(at).max(1) as f64)
         });
-        Child { row, cpu, memory: used.memory }
+        Child { row: row.clone(), verdict: verdict.clone(), cpu, memory: used.memory }
     };
-    rows.into_iter().map(child).collect()
+    report.iter().map(child).collect()
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use crate::cli::page;
 use crate::cli::style::{self, Colour};
 use crate::diagnostic::durations::lasted;
 use crate::os::clock;
+use crate::record::condition::{Condition, Count};
 use crate::record::format::from_rfc3339;
 use crate::runtime::view::Kind;
 
@@ -30,18 +31,21 @@ pub fn draw(frame: &mut Frame<'_>, board: &Board) {
     frame.render_widget(Paragraph::new(bottom(board)), foot);
 }
 
-/// `acs: 13 of 14 up, 1 needs somebody`.
+/// Returns the first line: `degraded, 13 of 14 up   3% CPU   64.2M`.
 fn summary(board: &Board) -> Line<'static> {
     if let Some(why) = &board.away {
         return Line::from(format!("{why}; this is what was last known of it")).red().bold();
     }
     let services = || board.children.iter().filter(|child| child.row.kind != Kind::Supervisor);
-    let (all, up) = (services().count(), services().filter(|child| child.row.is_as_planned()).count());
+    let count = Count::of(board.children.iter().map(|child| &child.row));
+    let trees = board.children.iter().filter(|child| !child.row.path.contains('/'));
+    let worst = trees.map(|tree| tree.verdict.condition).max_by_key(|condition| condition.urgency());
+    let condition = worst.unwrap_or(Condition::Unknown);
     // Of nobody the sum is -0.
     let cpu = services().filter_map(|child| child.cpu).sum::<f64>() + 0.0;
     let memory: u64 = services().filter_map(|child| child.memory).sum();
-    let text = format!("{up} of {all} up   {cpu:.0}% of a processor   {}", size(memory));
-    if up < all { Line::from(text).yellow() } else { Line::from(text).green() }
+    let text = format!("{}, {count}   {cpu:.0}% CPU   {}", condition.name(), size(memory));
+    Line::from(text).style(paint(page::colour(condition)))
 }
 
 fn children(frame: &mut Frame<'_>, area: Rect, board: &Board) {
@@ -49,7 +53,7 @@ fn children(frame: &mut Frame<'_>, area: Rect, board: &Board) {
     let zone = clock::zone(now);
     let marks = style::Style { unicode: board.unicode, colour: false };
     let row = |child: &&Child| {
-        let (mark, colour) = page::marked(&child.row, marks);
+        let (mark, colour) = page::marked(child.status(), marks);
         let since = from_rfc3339(&child.row.since).map_or(0, |at| now.saturating_sub(at));
         let pid = child.row.pid.map(|pid| pid.to_string()).unwrap_or_default();
         let cells = vec![
@@ -69,7 +73,7 @@ fn children(frame: &mut Frame<'_>, area: Rect, board: &Board) {
             Cell::from(child.memory.map(size).unwrap_or_default()),
             Cell::from(lasted(since)),
             Cell::from(if child.row.restarts == 0 { String::new() } else { child.row.restarts.to_string() }),
-            Cell::from(marks.text(&page::how(&child.row, now, zone))),
+            Cell::from(marks.text(&page::how(child.status(), now, zone))),
         ];
         Row::new(that_fit(area.width, cells))
     };
@@ -152,19 +156,31 @@ mod tests {
 
     use super::*;
     use crate::cli::last::blank;
+    use crate::record::condition::Verdict;
 
     #[test]
     fn before_anything_is_known_of_its_use_nothing_is_used() {
         let mut board = Board::new(true);
-        board.look(vec![Child { row: blank("t/a"), cpu: None, memory: None }], None);
-        assert!(summary(&board).to_string().contains(" 0% of a processor"), "{}", summary(&board));
+        board.look(
+            vec![Child { row: blank("t/a"), verdict: Verdict::unknown(), cpu: None, memory: None }],
+            None,
+        );
+        assert!(summary(&board).to_string().contains(" 0% CPU"), "{}", summary(&board));
     }
 
     #[test]
     fn a_terminal_of_any_size_shows_names_and_how_to_leave() {
         for (width, height) in [(110, 24), (80, 24), (60, 10), (40, 10), (20, 5)] {
             let mut board = Board::new(true);
-            board.look(vec![Child { row: blank("größe/mount"), cpu: None, memory: None }], None);
+            board.look(
+                vec![Child {
+                    row: blank("größe/mount"),
+                    verdict: Verdict::unknown(),
+                    cpu: None,
+                    memory: None,
+                }],
+                None,
+            );
             let mut terminal = Terminal::new(TestBackend::new(width, height)).expect("it has a size");
             terminal.draw(|frame| draw(frame, &board)).expect("it can be drawn");
             let screen = terminal.backend().to_string();

@@ -3,6 +3,7 @@
 //! A word is answered when it stands in the register and this node has seen it there; whoever is concerned acts when its watch shows
 //! it. What then becomes of it is seen in the next sheets.
 
+pub(crate) mod condition;
 pub mod sheet;
 
 use std::time::Duration;
@@ -22,6 +23,7 @@ use crate::os::clock;
 use crate::record::Who;
 use crate::record::kinds::FactKind;
 use crate::record::steady::steady;
+use condition::ClusterReport;
 use sheet::{Foretold, Sheet};
 
 /// A word that is not in the register by then may get there still.
@@ -39,7 +41,8 @@ pub(super) async fn show<H: DaemonApi>(
     let handle = handle(&server)?;
     let sheet =
         Sheet::of(&handle.view(), &server.cluster_name(), handle.members(), clock::lasting(), clock::wall());
-    Ok(json(StatusCode::OK, &Sheet { agents: handle.looks(), ..sheet }))
+    let sheet = Sheet { agents: handle.looks(), ..sheet };
+    Ok(json(StatusCode::OK, &ClusterReport::assess(sheet, |group| handle.trouble(group))))
 }
 
 /// `GET /v1/cluster/fence?node=`: whether the fence agents for a node would do; nothing is switched.

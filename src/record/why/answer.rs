@@ -9,6 +9,10 @@ use crate::record::view::{Held, Row, State};
 /// What became of the path, and because of what, with full paths.
 pub(super) fn answer(known: &Known<'_>, chain: &Chain<'_>) -> String {
     let path = known.path;
+    let end = chain.own().rfind(|fact| matches!(fact.kind(), FactKind::TreeEnded | FactKind::Starting));
+    if let Some(cause) = end.and_then(|end| end.word("cause")) {
+        return format!("{path} gave up because of {cause}");
+    }
     if let Some(row) = known.row(path) {
         if let Some(not) = not_happened(known, row) {
             return format!("{path} {not}");

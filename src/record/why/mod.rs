@@ -143,8 +143,15 @@ impl<'a> Chain<'a> {
         let any = |run: &'a [FactLine]| Some((run, run.iter().rfind(touched)?.incident));
         let last = runs().find_map(happened).or_else(|| runs().find_map(any));
         let Some((run, incident)) = last else { return Chain { path, all: Vec::new(), chaos: None } };
-        let chain =
-            Chain { path, all: run.iter().filter(|fact| fact.incident == incident).collect(), chaos: None };
+        let all = match failure_that_ended(run, path) {
+            // The last events of a tree can carry the incident of its first start, which explains nothing.
+            Some(failure) => {
+                let is_its_end = |fact: &FactLine| fact.path == path && fact.seq > failure.seq;
+                run.iter().filter(|fact| fact.incident == failure.incident || is_its_end(fact)).collect()
+            }
+            None => run.iter().filter(|fact| fact.incident == incident).collect(),
+        };
+        let chain = Chain { path, all, chaos: None };
         let chaos = chain.cause().and_then(|cause| injected(run, cause));
         Chain { chaos, ..chain }
     }
@@ -260,6 +267,18 @@ impl<'a> Chain<'a> {
         last.reverse();
         last
     }
+}
+
+/// If the tree `path` gave up and has not been started since, returns the failure below it that made it give up.
+fn failure_that_ended<'a>(run: &'a [FactLine], path: &str) -> Option<&'a FactLine> {
+    let last_run = || run.iter().rev().take_while(|fact| !(fact.path == path && fact.is(FactKind::Starting)));
+    let end = last_run().find(|fact| fact.path == path && fact.is(FactKind::TreeEnded))?;
+    super::condition::cause_of_end(end).filter(|_| end.word("how") != Some("essential"))?;
+    let below = |kind: FactKind| {
+        last_run().find(|fact| fact.path != path && is_within(&fact.path, path) && fact.kind() == kind)
+    };
+    let failures = [below(FactKind::LimitExceeded), below(FactKind::StartFailed)];
+    failures.into_iter().flatten().max_by_key(|fact| fact.seq)
 }
 
 /// The incidents that are nothing but a new daemon that takes over what runs.

@@ -310,15 +310,12 @@ impl Watched {
     }
 
     fn good(&mut self) {
-        self.record_of_health.change(|health| {
-            health.good = health.good.saturating_add(1);
-            health.asked = health.asked.saturating_add(1);
-            health.starved = None;
-        });
+        self.record_of_health.count_check(true);
+        self.record_of_health.change(|health| health.starved = None);
     }
 
     fn missed(&mut self, why: &str) {
-        self.record_of_health.change(|health| health.asked = health.asked.saturating_add(1));
+        self.record_of_health.count_check(false);
         self.not_well(why);
     }
 

@@ -129,6 +129,9 @@ impl Kernel {
             _ => error.as_ref().map(|error| &*error.short),
         };
         self.annotations.note(&line.path, fact, engine, account, short, self.requests.asking.as_ref());
+        if let (What::TreeEnded { .. }, Some(cause)) = (fact.what, self.annotations.gave_up(&line.path)) {
+            line = line.with("cause", cause);
+        }
         if fact.what == What::Ready && self.trees.not_ready.contains(&fact.path) {
             self.trees.not_ready.retain(|tree| *tree != fact.path);
         }

@@ -4,7 +4,7 @@
 use hyper::body::Bytes;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::json;
-use woodward_engine::cluster::{Condition, Transaction, Write};
+use woodward_engine::cluster::{Condition, Transaction, Value, Write};
 
 use crate::store::codec::{self, Prefix};
 
@@ -42,6 +42,16 @@ pub struct Counts {
 /// A transaction. One without writes reads something, or it would not be asked of all members. It is refused if the store
 /// counts from elsewhere by now. `None`: it names a revision that cannot be.
 pub fn transaction(prefix: &Prefix, base: Base, transaction: &Transaction) -> Option<Bytes> {
+    encoded_transaction(prefix, base, transaction, codec::value)
+}
+
+/// Like [`transaction`], with `encode` turning the values into text.
+pub fn encoded_transaction(
+    prefix: &Prefix,
+    base: Base,
+    transaction: &Transaction,
+    encode: impl Fn(&Value) -> String,
+) -> Option<Bytes> {
     let is_at = |key: String, revision: u64| {
         json!({
             "key": base64(key.as_bytes()),
@@ -61,7 +71,7 @@ pub fn transaction(prefix: &Prefix, base: Base, transaction: &Transaction) -> Op
         .map(|write| match write {
             Write::Put(key, value) => json!({ "request_put": {
                 "key": base64(prefix.key(key).as_bytes()),
-                "value": base64(codec::value(value).as_bytes()),
+                "value": base64(encode(value).as_bytes()),
             } }),
             Write::Delete(key) => {
                 json!({ "request_delete_range": { "key": base64(prefix.key(key).as_bytes()) } })

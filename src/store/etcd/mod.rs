@@ -22,6 +22,7 @@ mod beats;
 mod credentials;
 mod gateway;
 mod member;
+mod notes;
 #[cfg(test)]
 mod tests;
 mod watch;
@@ -134,6 +135,7 @@ struct Shared {
     asking: AtomicBool,
     /// Of which of the store's terms the leader is known.
     led: AtomicU64,
+    notes: notes::Notes,
 }
 
 /// What all members share.
@@ -243,6 +245,7 @@ impl Etcd {
             turn: AtomicUsize::new(0),
             asking: AtomicBool::new(false),
             led: AtomicU64::new(0),
+            notes: notes::Notes::default(),
         })))
     }
 
@@ -382,12 +385,13 @@ impl Shared {
     }
 
     /// A transaction, through one member, or, if it was certainly not sent, through another.
-    async fn commit(self: &Arc<Self>, transaction: &Transaction) -> Answer {
+    async fn commit(self: &Arc<Self>, transaction: &Transaction, note: &serde_json::Value) -> Answer {
         if self.settled().await.is_err() {
             return Answer::Unknown;
         }
         let base = self.common.base().unwrap_or_default();
-        let Some(body) = gateway::transaction(&self.prefix, base, transaction) else {
+        let encode = |value: &_| notes::encode(value, note);
+        let Some(body) = gateway::encoded_transaction(&self.prefix, base, transaction, encode) else {
             return Answer::Refused;
         };
         let until = Instant::now() + self.patience();
@@ -459,7 +463,10 @@ impl Shared {
         let mut entries = Vec::new();
         for entry in answer.kvs.iter().filter(|entry| entry.key != self.prefix.base().as_bytes()) {
             match self.prefix.read(&entry.key, &entry.value) {
-                Ok((key, value)) => entries.push((key, base.count(entry.mod_revision), value)),
+                Ok((key, value)) => {
+                    self.notes.see(&key, &entry.value);
+                    entries.push((key, base.count(entry.mod_revision), value));
+                }
                 Err(nonsense) => tracing::warn!("{nonsense}"),
             }
         }
@@ -561,9 +568,18 @@ impl Store for Etcd {
         Box::pin(async move {
             match beat {
                 true => beats::hedged(&shared, &transaction).await,
-                false => shared.commit(&transaction).await,
+                false => shared.commit(&transaction, &serde_json::Value::Null).await,
             }
         })
+    }
+
+    fn commit_with_note(&self, transaction: Transaction, note: serde_json::Value) -> Later<Answer> {
+        let shared = self.0.clone();
+        Box::pin(async move { shared.commit(&transaction, &note).await })
+    }
+
+    fn note(&self, group: &str) -> Option<serde_json::Value> {
+        self.0.notes.get(group)
     }
 
     fn read(&self) -> Later<Result<Snapshot, StoreError>> {

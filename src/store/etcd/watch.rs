@@ -223,7 +223,10 @@ fn read(shared: &Shared, change: &gateway::Change) -> Option<Changed> {
         return Some((key?, None));
     }
     match shared.prefix.read(&change.kv.key, &change.kv.value) {
-        Ok((key, value)) => Some((key, Some(value))),
+        Ok((key, value)) => {
+            shared.notes.see(&key, &change.kv.value);
+            Some((key, Some(value)))
+        }
         Err(nonsense) => {
             tracing::warn!("{nonsense}");
             Some((key?, None))

@@ -17,9 +17,11 @@ use tokio::time::timeout;
 
 use super::is_refusal;
 use crate::control::client::{self, Answers, Endpoint};
-use crate::control::cluster::sheet::{Part, Seen, Sheet};
+use crate::control::cluster::condition::ClusterReport;
+use crate::control::cluster::sheet::{Part, Seen};
 use crate::control::message::{Daemon, Problem};
 use crate::control::usage::ChildUsage;
+use crate::record::condition::{Report, Status};
 use crate::record::format::from_rfc3339;
 use crate::record::tally::Restarted;
 use crate::record::view::{Health, Kind, Row, State};
@@ -40,20 +42,28 @@ pub struct Told {
     pub silent: Option<Problem>,
 }
 
+impl Told {
+    /// Returns whether the daemon at `endpoint` answered.
+    #[cfg(feature = "web")]
+    pub(super) fn has(&self, endpoint: &Endpoint) -> bool {
+        self.all.iter().any(|answer| answer.daemon == endpoint.daemon)
+    }
+}
+
 /// What one daemon said.
 #[derive(Clone, Debug)]
 pub struct DaemonAnswer {
     daemon: Daemon,
-    rows: Vec<Row>,
+    report: Report,
     usage: Vec<ChildUsage>,
-    cluster: Option<Sheet>,
+    cluster: Option<ClusterReport>,
 }
 
 /// Asks one daemon for all of it.
 pub async fn read(endpoint: &Endpoint) -> Result<DaemonAnswer, Problem> {
     Ok(DaemonAnswer {
         daemon: endpoint.daemon.clone(),
-        rows: client::ask(Method::GET, &endpoint.socket, "/v1/status").await?,
+        report: client::ask(Method::GET, &endpoint.socket, "/v1/status").await?,
         usage: optional(endpoint, "/v1/usage").await?.unwrap_or_default(),
         cluster: optional(endpoint, "/v1/cluster").await?,
     })
@@ -89,7 +99,12 @@ async fn optional<T: DeserializeOwned>(endpoint: &Endpoint, uri: &str) -> Result
 }
 
 /// The page of metrics. None told: no daemon runs, which is a figure too.
-pub fn text(Told { all, silent }: &Told) -> String {
+pub fn text(told: &Told) -> String {
+    text_with_absent(told, &Report::default())
+}
+
+/// Like [`text`], and also reports the conditions of the `absent` trees, which no daemon answers for.
+pub(crate) fn text_with_absent(Told { all, silent }: &Told, absent: &Report) -> String {
     let mut page = Page::default();
     page.family("woodward_up", Type::Gauge, "1 if a daemon answers.");
     page.sample("", &[], u8::from(!all.is_empty()).into());
@@ -121,6 +136,7 @@ pub fn text(Told { all, silent }: &Told) -> String {
             page.sample("_total", &[("tree", tree)], told.daemon.dropped as f64);
         }
     }
+    conditions(&mut page, all, absent);
     rows(&mut page, all);
     usage(&mut page, all);
     cluster(&mut page, all);
@@ -133,8 +149,25 @@ fn labels<'a>(path: &'a str, more: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a s
     [("tree", tree), ("path", path)].into_iter().chain(more.iter().copied()).collect()
 }
 
+fn conditions(page: &mut Page, all: &[DaemonAnswer], absent: &Report) {
+    let statuses = || all.iter().map(|told| &told.report).chain([absent]).flat_map(Report::iter);
+    page.family("woodward_condition", Type::Gauge, "1 for the condition that a service or supervisor is in.");
+    for Status { row, verdict } in statuses() {
+        page.sample("", &labels(&row.path, &[("condition", verdict.condition.name())]), 1.0);
+    }
+    let counts = || statuses().filter_map(|status| Some((status.row, status.verdict.services?)));
+    page.family("woodward_services", Type::Gauge, "Services below a supervisor that are supposed to run.");
+    counts().for_each(|(row, count)| page.sample("", &labels(&row.path, &[]), count.total as f64));
+    page.family(
+        "woodward_services_up",
+        Type::Gauge,
+        "Services below a supervisor that are up or have completed.",
+    );
+    counts().for_each(|(row, count)| page.sample("", &labels(&row.path, &[]), count.up as f64));
+}
+
 fn rows(page: &mut Page, all: &[DaemonAnswer]) {
-    let rows = || all.iter().flat_map(|told| &told.rows);
+    let rows = || all.iter().flat_map(|told| &told.report.rows);
     let mut gauge = |name, about, value: &dyn Fn(&Row) -> Option<f64>| {
         page.family(name, Type::Gauge, about);
         for row in rows() {
@@ -245,7 +278,8 @@ fn usage(page: &mut Page, all: &[DaemonAnswer]) {
 
 /// Every node of a cluster tells the same of it but for its own term; who has what is the register's word.
 fn cluster(page: &mut Page, all: &[DaemonAnswer]) {
-    let Some(sheet) = all.iter().find_map(|told| told.cluster.as_ref()) else { return };
+    let Some(report) = all.iter().find_map(|told| told.cluster.as_ref()) else { return };
+    let sheet = &report.sheet;
     let cluster = ("cluster", sheet.cluster.as_str());
     page.family("woodward_cluster_term", Type::Gauge, "Number of the term of a node.");
     for node in &sheet.nodes {
@@ -268,6 +302,11 @@ fn cluster(page: &mut Page, all: &[DaemonAnswer]) {
     page.family("woodward_cluster_group_up", Type::Gauge, "1 if a group is up somewhere.");
     for part in &sheet.groups {
         page.sample("", &[cluster, ("group", &part.group)], u8::from(sheet.is_up(part)).into());
+    }
+    page.family("woodward_cluster_group_condition", Type::Gauge, "1 for the condition that a group is in.");
+    for part in &sheet.groups {
+        let condition = ("condition", report.verdict(part).condition.name());
+        page.sample("", &[cluster, ("group", &part.group), condition], 1.0);
     }
     page.family(
         "woodward_cluster_group_epoch",

@@ -20,7 +20,7 @@ fn told(path: &str) -> Told {
     });
     let answer = DaemonAnswer {
         daemon: serde_json::from_value(daemon).unwrap(),
-        rows: vec![serde_json::from_value(row).unwrap()],
+        report: serde_json::from_value(serde_json::json!([row])).unwrap(),
         usage: serde_json::from_value(usage).unwrap(),
         cluster: None,
     };
@@ -38,6 +38,7 @@ fn each_child_has_its_state_restarts_and_use() {
         "woodward_daemon_start_time_seconds{tree=\"t\"} 1.5",
         "woodward_child_up{tree=\"t\",path=\"t/a\"} 0",
         "woodward_state{tree=\"t\",path=\"t/a\",state=\"parked\"} 1",
+        "woodward_condition{tree=\"t\",path=\"t/a\",condition=\"failed\"} 1",
         "woodward_restart_intensity{tree=\"t\",path=\"t/a\"} 5",
         "woodward_restarts_total{tree=\"t\",path=\"t/a\",reason=\"signal\"} 2",
         "woodward_child_readiness_seconds{tree=\"t\",path=\"t/a\"} 1.5",

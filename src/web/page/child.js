@@ -130,13 +130,13 @@ export function child(known, path) {
       return;
     }
     const health = own.health && own.health.asked > 0 ? `healthy in ${own.health.good} of ${own.health.asked} checks` : "";
-    const said = [own.state === "up" ? `up for ${lasted(Date.now() + known.ahead - Date.parse(own.since))}` : "", clause(own, known.ahead),
+    const said = [own.state === "up" && own.condition !== "unknown" ? `up for ${lasted(Date.now() + known.ahead - Date.parse(own.since))}` : "", clause(own, known.ahead),
       own.state === "up" && !own.held && own.reason,
       own.pid && `pid ${own.pid}`, own.restarts && `${own.restarts} ${own.restarts === 1 ? "restart" : "restarts"}`,
       own.limit && own.limit.used > 0 && `${own.limit.used} of ${own.limit.intensity} in ${lasted(own.limit.period * 1000)} used`,
       health, own.health?.last_failure && `last failure: ${own.health.last_failure.text}`,
       own.dropped_lines && `${own.dropped_lines} lines dropped`];
-    state.className = `state state-${own.held ? "held" : own.state}`;
+    state.className = `state state-${own.held ? "held" : own.state} condition-${own.condition}`;
     put(state, el("span", { class: "dot", "aria-hidden": true }), said.filter(Boolean).join(" · "));
     const button = (/** @type {() => void} */ click, /** @type {string} */ text, /** @type {string} */ key) =>
       el("button", { type: "button", onclick: click, title: `${text} (${key})` }, text);

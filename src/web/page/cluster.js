@@ -9,6 +9,7 @@ import { lasted, moment } from "./words.js";
 /** @typedef {{ name: string, state: string, silent: number | null, drained: Word | null, term: number | null,
  *   joined: number | null, fenced_by: string | null, groups: string[], trees: string[] }} Member */
 /** @typedef {{ group: string, node: string | null, epoch: number, since: number, why: string, phase: string | null,
+ *   condition?: string, condition_reason?: string,
  *   wish: { to: string | null, by: Word } | null, waits: string | null,
  *   candidates: { node: string, why_not: string[], avoided: { why: string, left: number } | null }[] }} Group */
 /** @typedef {{ cluster: string, node: string, at: number, term: { number: number, left: number } | null,
@@ -77,9 +78,9 @@ export function cluster() {
               { about: [el("p", {}, "Its groups move to other nodes, and none come until it is undrained.")] }), "Drain"))));
     });
     const groups = sheet.groups.map((group) => el("tr", { class: `phase-${group.phase ?? "none"}` },
-      el("th", {}, el("span", { class: "dot", "aria-hidden": true }), group.node === sheet.node ? el("a", { href: `#/${group.group}` }, group.group) : group.group),
+      el("th", { class: `condition-${group.condition ?? "unknown"}` }, el("span", { class: "dot", "aria-hidden": true }), group.node === sheet.node ? el("a", { href: `#/${group.group}` }, group.group) : group.group),
       el("td", {}, group.node ? `${group.phase ?? "unknown"} on ${group.node}` : "nowhere"),
-      el("td", {}, [group.why, group.waits, group.wish && `wanted on ${group.wish.to ?? "another node"} by ${group.wish.by.by}`]
+      el("td", {}, [group.condition === "degraded" && `degraded: ${group.condition_reason}`, group.why, group.waits, group.wish && `wanted on ${group.wish.to ?? "another node"} by ${group.wish.by.by}`]
         .filter(Boolean).join(" · "), group.since ? ` (${moment(group.since)})` : ""),
       el("td", { class: "verbs" }, may("operator") && button(() => move(group), "Move"))));
     const faults = sheet.store.filter((member) => member.fault);

@@ -45,7 +45,7 @@ let view = null;
 let shown = null;
 /** @type {() => void} */
 let stop = () => {};
-/** When the daemon was last there, if it is away now. @type {{ since: number, why: string } | null} */
+/** When the daemon was last there, if it is away now. @type {{ since: number, why: string, rows?: Row[] } | null} */
 let away = null;
 
 /** What the address asks for. */
@@ -109,7 +109,7 @@ function listen(path) {
     },
     lines: (lines) => view?.lines?.(lines),
     samples: (some) => view?.samples?.(some),
-    away: (problem) => gone(inWords(problem)),
+    away: (problem) => gone(inWords(problem), problem.rows),
     broken: (ended) => {
       gone("The console itself does not answer; this page tries again.");
       // Refused: perhaps nobody is logged in any more.
@@ -127,10 +127,14 @@ const changed = once(() => {
 /** @param {import("./server.js").Problem} problem */
 const inWords = (problem) => [problem.error, problem.hint].filter(Boolean).join(" — ");
 
-/** @param {string} why */
-function gone(why) {
+/**
+ * @param {string} why
+ * @param {Row[]} [rows] what the console knows of the trees without their daemon
+ */
+function gone(why, rows) {
   away ??= { since: Date.now(), why };
   away.why = why;
+  away.rows = rows;
   // A daemon that is replaced is back before anybody could read this.
   window.setTimeout(banner, 700);
 }
@@ -138,10 +142,20 @@ function gone(why) {
 function banner() {
   const bar = byId("away");
   bar.hidden = away === null && known.silent === null;
-  document.body.classList.toggle("stale", away !== null);
-  if (away) {
-    put(bar, el("strong", {}, "The daemon is away. "), away.why, " What is shown is as it was ",
-      lasted(Date.now() - away.since), " ago; services run on without their daemon.");
+  if (away?.rows?.length) {
+    known.rows = away.rows;
+    known.byPath = new Map(away.rows.map((row) => [row.path, row]));
+    changed();
+  }
+  const roots = away?.rows?.filter((row) => !row.path.includes("/")) ?? [];
+  const haveEnded = roots.length > 0 && roots.every((root) => root.condition !== "unknown");
+  document.body.classList.toggle("stale", away !== null && !haveEnded);
+  if (haveEnded) {
+    put(bar, el("strong", {}, "woodward is not running. "),
+      roots.map((root) => `${root.path}: ${root.condition}. ${root.condition_reason}`).join(" "));
+  } else if (away) {
+    put(bar, el("strong", {}, "The daemon does not answer. "), away.why, " The last update was ",
+      lasted(Date.now() - away.since), " ago, so the current condition of the services is unknown.");
   } else if (known.silent) {
     put(bar, el("strong", {}, "Not all trees are shown. "), inWords(known.silent));
   }

@@ -6,6 +6,8 @@
  *   next: string | null, exit: string | null, strategy: string | null,
  *   limit: { used: number, intensity: number, period: number } | null, waits_for: string | null,
  *   dropped_lines: number, status_text: string | null, manual?: boolean,
+ *   condition: "healthy" | "starting" | "degraded" | "failed" | "stopped" | "unknown", condition_reason: string,
+ *   services?: { up: number, total: number },
  *   health: { good: number, asked: number, last_failure: { at: string, text: string } | null,
  *     starved: string | null, waits_for: string | null } | null }} Row
  * @typedef {{ seq: number, at: number, incident: number, path: string, generation: number, kind: string,

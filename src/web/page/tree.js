@@ -1,10 +1,10 @@
 // All services: what needs a person first, the rest folded.
 
 import { el, put, redraw } from "./dom.js";
-import { asPlanned, clause, isWithin, lasted, leaf, urgent } from "./words.js";
+import { clause, isQuiet, isWithin, lasted, leaf, urgent } from "./words.js";
 
 /** @typedef {import("./server.js").Row} Row */
-/** @typedef {{ row: Row, depth: number, children: Twig[], all: number, well: number }} Twig */
+/** @typedef {{ row: Row, depth: number, children: Twig[] }} Twig */
 
 /** A restart is told for so long, though all is well again; milliseconds. */
 const LATELY = 3_600_000;
@@ -32,7 +32,7 @@ export function tree(known) {
     oninput: () => render(),
   });
   const sentence = el("p", { class: "sentence", role: "status" });
-  const needs = el("section", { class: "needs", "aria-label": "Needs somebody" });
+  const needs = el("section", { class: "needs", "aria-label": "Needs attention" });
   const list = el("div", { class: "tree", id: "tree", role: "tree", "aria-label": "Services", onkeydown: key });
   // Apart from the sentence, which is read aloud when it changes.
   const news = el("p", { class: "news" });
@@ -46,22 +46,9 @@ export function tree(known) {
     const roots = [];
     for (const row of known.rows) {
       const above = nodes.get(row.path.slice(0, Math.max(0, row.path.lastIndexOf("/"))));
-      const node = { row, depth: above ? above.depth + 1 : 0, children: [], all: 0, well: 0 };
+      const node = { row, depth: above ? above.depth + 1 : 0, children: [] };
       nodes.set(row.path, node);
       (above?.children ?? roots).push(node);
-    }
-    // Children come after their supervisors, so sums are made from the end.
-    for (const row of known.rows.toReversed()) {
-      const node = /** @type {Twig} */ (nodes.get(row.path));
-      if (row.kind !== "supervisor") {
-        node.all = 1;
-        node.well = asPlanned(row) ? 1 : 0;
-      }
-      const above = nodes.get(row.path.slice(0, Math.max(0, row.path.lastIndexOf("/"))));
-      if (above) {
-        above.all += node.all;
-        above.well += node.well;
-      }
     }
     return roots;
   }
@@ -70,7 +57,7 @@ export function tree(known) {
   function isOpen(node) {
     const said = unfolded.get(node.row.path);
     if (said !== undefined) return said;
-    return known.rows.length <= MANY || node.depth === 0 || node.well < node.all || isWithin(selected, node.row.path);
+    return known.rows.length <= MANY || node.depth === 0 || !isQuiet(node.row) || isWithin(selected, node.row.path);
   }
 
   /**
@@ -92,7 +79,7 @@ export function tree(known) {
       into.push(drawn(node, open, false));
       if (!open) continue;
       const crowd = children.length > CROWD && !whole.has(row.path);
-      const some = crowd ? children.filter((one) => one.well < one.all || one.row.path === selected) : children;
+      const some = crowd ? children.filter((one) => !isQuiet(one.row) || one.row.path === selected) : children;
       lay(some, sought, into);
       const rest = children.length - some.length;
       if (rest > 0) into.push(more(node, rest));
@@ -128,7 +115,7 @@ export function tree(known) {
       whole.add(node.row.path);
       render();
     };
-    const button = el("button", { type: "button", class: "more", onclick: show }, `${rest} more are as planned`);
+    const button = el("button", { type: "button", class: "more", onclick: show }, `${rest} more are healthy`);
     button.style.setProperty("--depth", String(node.depth + 1));
     return button;
   }
@@ -158,18 +145,19 @@ export function tree(known) {
 
   /** @param {Twig[]} roots */
   function summary(roots) {
-    const all = roots.reduce((sum, root) => sum + root.all, 0);
-    const well = roots.reduce((sum, root) => sum + root.well, 0);
+    const all = roots.reduce((sum, root) => sum + (root.row.services?.total ?? 0), 0);
+    const up = roots.reduce((sum, root) => sum + (root.row.services?.up ?? 0), 0);
     const urgents = known.rows.filter((row) => urgent(row) > 0);
     // Of a supervisor that needs somebody, and what went down with it, the supervisor is enough.
     const tops = urgents.filter((row) => !urgents.some((other) => other !== row && isWithin(row.path, other.path)));
     tops.sort((a, b) => urgent(b) - urgent(a) || Date.parse(a.since) - Date.parse(b.since));
     const held = known.rows.filter((row) => row.held).length;
-    const text = known.rows.length === 0
-      ? "No tree runs here."
-      : well === all ? `All ${all} are as planned.` : `${well} of ${all} are as planned.`;
-    put(sentence, text, held ? ` ${held} held by somebody.` : "");
-    element.classList.toggle("well", well === all);
+    const unwell = roots.filter((root) => root.row.condition !== "healthy");
+    const conditions = unwell.map((root) => `${root.row.path}: ${root.row.condition}. `).join("");
+    const isKnown = roots.every((root) => root.row.condition !== "unknown");
+    const count = unwell.length === 0 ? `All ${all} services are healthy.` : isKnown ? `${up} of ${all} services are up.` : "";
+    put(sentence, known.rows.length === 0 ? "No tree is running." : conditions + count, held ? ` ${held} held by an operator.` : "");
+    element.classList.toggle("well", unwell.length === 0);
     const now = Date.now() + known.ahead;
     const back = known.rows
       .filter((row) => row.state === "up" && row.restarts > 0 && now - Date.parse(row.since) < LATELY)
@@ -181,11 +169,11 @@ export function tree(known) {
       back.length > 1 && `; ${back.length - 1} more within the last hour`));
     needs.hidden = tops.length === 0;
     const item = (/** @type {Row} */ row) =>
-      el("li", {}, el("a", { href: `#/${row.path}`, class: `state-${row.state}` },
+      el("li", {}, el("a", { href: `#/${row.path}`, class: `state-${row.state} condition-${row.condition}` },
         el("strong", {}, row.path), " ", clause(row, known.ahead),
         el("span", { class: "for" }, lasted(Date.now() + known.ahead - Date.parse(row.since)))));
     const rest = tops.length - 8;
-    redraw(needs, () => put(needs, el("h2", {}, tops.length === 1 ? "One needs somebody" : `${tops.length} need somebody`),
+    redraw(needs, () => put(needs, el("h2", {}, tops.length === 1 ? "1 needs attention" : `${tops.length} need attention`),
       el("ul", {}, tops.slice(0, 8).map(item)), rest > 0 && el("p", {}, `and ${rest} more, below`)));
   }
 
@@ -258,15 +246,15 @@ export function tree(known) {
       show(node, open, full, chosen) {
         const { row: now, children } = node;
         const state = now.held ? "held" : now.manual ? "manual" : now.state;
-        const crowd = children.length > 0 ? `${node.well} of ${node.all}` : "";
-        const said = children.length > 0 && now.state === "up" ? crowd : clause(now, known.ahead);
+        const crowd = now.services ? `${now.services.up} of ${now.services.total}` : "";
+        const said = children.length > 0 && now.state === "up" && now.condition !== "unknown" ? crowd : clause(now, known.ahead);
         write(name, full ? now.path : leaf(now.path));
         write(what, said);
         write(restarts, now.restarts ? `${now.restarts}×` : "");
         restarts.title = now.restarts ? `${now.restarts} restarts since the tree was started` : "";
         write(time, now.state === "up" && now.kind === "supervisor"
           ? "" : lasted(Date.now() + known.ahead - Date.parse(now.since)));
-        row.className = `row state-${state}${node.well < node.all ? " below" : ""}`;
+        row.className = `row state-${state} condition-${now.condition}`;
         row.style.setProperty("--depth", String(full ? 0 : node.depth));
         row.setAttribute("aria-level", String(node.depth + 1));
         row.setAttribute("aria-label", `${now.path}: ${state}${said ? `, ${said}` : ""}`);

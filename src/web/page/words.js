@@ -49,27 +49,27 @@ export function moment(at) {
   return today ? clock(at) : `${day.toLocaleDateString()} ${clock(at)}`;
 }
 
+/** The conditions that need an operator, least urgent first. */
+const URGENT = ["degraded", "unknown", "failed"];
+
 /**
- * How urgently a row needs a person; 0: not at all.
+ * Returns how urgently a row needs an operator, or 0 if it does not. A running supervisor is left out, because the row of
+ * the service that degrades it says more.
  *
  * @param {Row} row
  */
 export function urgent(row) {
-  if (row.manual || row.held) return 0;
-  if (row.state === "parked") return 4;
-  if (row.state === "backoff") return 3;
-  if (row.health?.last_failure && row.health.starved) return 2;
-  if (row.state === "starting" && row.restarts > 0) return 1;
-  return 0;
+  if (row.condition === "degraded" && row.services && ["up", "starting"].includes(row.state)) return 0;
+  return URGENT.indexOf(row.condition) + 1;
 }
 
 /**
- * Nothing is to be said about it.
+ * Returns whether a row can be folded away because there is nothing to report about it.
  *
  * @param {Row} row
  */
-export function asPlanned(row) {
-  return row.state === "up" || row.state === "done" || Boolean(row.manual);
+export function isQuiet(row) {
+  return row.condition === "healthy" || Boolean(row.manual);
 }
 
 /**
@@ -80,24 +80,13 @@ export function asPlanned(row) {
  */
 export function clause(row, ahead) {
   const until = row.next ? lasted(Date.parse(row.next) - ahead - Date.now()) : "";
-  if (row.held) {
-    const why = row.held.text ? `: ${row.held.text}` : "";
-    return `held by ${row.held.by}${why}`;
-  }
-  if (row.manual) return "starts when somebody starts it";
-  const reason = row.reason ?? row.exit ?? "";
-  switch (row.state) {
-    case "up":
-      return row.status_text ?? "";
-    case "starting":
-      return row.waits_for ? `starting, waits for ${row.waits_for}` : "starting";
-    case "backoff":
-      return [reason, until ? `again in ${until}` : "again soon"].filter(Boolean).join("; ");
-    case "parked":
-      return [reason, until ? `parked for ${until}` : "parked until somebody starts it"].filter(Boolean).join("; ");
-    default:
-      return reason ? `${row.state}: ${reason}` : row.state;
-  }
+  const parts = [];
+  if (row.held) parts.push(`held by ${row.held.by}${row.held.text ? `: ${row.held.text}` : ""}`);
+  if (row.condition !== "healthy") parts.push(`${row.condition}: ${row.condition_reason.replace(/^It/, "it").replace(/\.$/, "")}`);
+  else if (row.state === "done") parts.push("done");
+  else if (row.status_text) parts.push(row.status_text);
+  if (until && ["backoff", "parked"].includes(row.state)) parts.push(`next start in ${until}`);
+  return parts.join("; ");
 }
 
 /** @param {string} path */

@@ -119,10 +119,10 @@ const things = {
   async away(page) {
     await page.getByRole("treeitem").first().waitFor();
     console.log("here");
-    await page.getByText("The daemon is away.").waitFor();
+    await page.getByText("The daemon does not answer.").waitFor();
     console.log("away");
-    await page.getByText("The daemon is away.").waitFor({ state: "hidden" });
-    await page.getByText(/All \d+ are as planned/).waitFor();
+    await page.getByText("The daemon does not answer.").waitFor({ state: "hidden" });
+    await page.getByText(/All \d+ services are healthy/).waitFor();
   },
 
   /** Moves a group, after a look at what would become of it if its node died. */
@@ -140,7 +140,7 @@ const things = {
 
   /** Finds one of very many by its name, and has folded the others. */
   async many(page, path) {
-    await page.getByText(/All \d{4} are as planned/).waitFor();
+    await page.getByText(/All \d{4} services are healthy/).waitFor();
     const lines = await page.getByRole("treeitem").count();
     if (lines > 100) throw new Error(`${lines} lines are shown of a forest that is well`);
     await page.keyboard.press("/");

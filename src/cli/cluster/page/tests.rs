@@ -7,6 +7,10 @@ fn fits(page: &str) {
     assert!(wide.is_empty(), "{wide:#?}");
 }
 
+fn page(sheet: &Sheet, style: Style) -> String {
+    super::page(&sheet.clone().into(), style)
+}
+
 #[test]
 fn at_three_in_the_morning() {
     let page = page(&night(), Style::plain(true));

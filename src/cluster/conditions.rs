@@ -1,0 +1,53 @@
+//! Publishes the condition of this node's groups, so that `cluster status` on any node shows trouble inside a group.
+//!
+//! Nothing is decided by it. A healthy group publishes nothing, so an idle cluster writes no more than before.
+
+use std::time::Duration;
+
+use woodward_engine::cluster::register::Phase;
+use woodward_engine::cluster::{Condition as Requires, Key, Transaction, Value, Write};
+
+use super::Handle;
+use crate::record::condition::{Condition, Verdict};
+
+/// Health results change without an event, so the conditions are polled.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Runs until the cluster task has exited.
+pub(super) async fn publish(cluster: Handle, kernel: crate::runtime::Handle) {
+    while !cluster.asks.is_closed() {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let view = cluster.view();
+        let mut conditions = None;
+        for group in view.groups.iter().map(|group| &group.name).filter(|_| view.term.is_some()) {
+            let Some((epoch, owner)) = view.register.owner(group) else { continue };
+            let key = Key::State(group.clone());
+            let Some((revision, Value::State(state))) = view.register.entries.get(&key) else { continue };
+            if owner.node.as_ref() != Some(&view.me) || state.epoch != epoch || state.phase != Phase::Active {
+                continue;
+            }
+            let verdict = conditions.get_or_insert_with(|| kernel.conditions()).at(group);
+            let trouble = verdict
+                .filter(|verdict| !matches!(verdict.condition, Condition::Healthy | Condition::Starting));
+            if cluster.trouble(group).as_ref() == trouble {
+                continue;
+            }
+            // The requirements keep this write from undoing a newer state. If it fails, the next poll tries again.
+            let transaction = Transaction {
+                conditions: vec![
+                    Requires::At(Key::Owner(group.clone()), epoch.0),
+                    Requires::At(key.clone(), *revision),
+                ],
+                writes: vec![Write::Put(key, Value::State(state.clone()))],
+            };
+            cluster.store.commit_with_note(transaction, serde_json::json!(trouble)).await;
+        }
+    }
+}
+
+impl Handle {
+    /// Returns the verdict that the owner of `group` has published, if the group is not well.
+    pub(crate) fn trouble(&self, group: &str) -> Option<Verdict> {
+        serde_json::from_value(self.store.note(group)?).ok()
+    }
+}

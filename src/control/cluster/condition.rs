@@ -1,0 +1,104 @@
+//! The condition of failover groups: where a group is placed, combined with the verdict that its owner has published.
+
+use std::collections::HashMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::sheet::{Part, Seen, Sheet};
+use crate::record::condition::Condition::{Failed, Healthy, Starting, Stopped, Unknown};
+use crate::record::condition::Verdict;
+
+/// The response of `/v1/cluster`. [`Sheet`] is public and cannot gain fields, so the verdicts are kept beside it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(try_from = "Value", into = "Value")]
+pub(crate) struct ClusterReport {
+    pub sheet: Sheet,
+    verdicts: HashMap<String, Verdict>,
+}
+
+impl ClusterReport {
+    /// `published` returns the verdict of a group's owner. Owners publish none for a group that is well.
+    pub(crate) fn assess(sheet: Sheet, published: impl Fn(&str) -> Option<Verdict>) -> ClusterReport {
+        let verdict = |part: &Part| (part.group.clone(), assess(&sheet, part, published(&part.group)));
+        ClusterReport { verdicts: sheet.groups.iter().map(verdict).collect(), sheet }
+    }
+
+    pub(crate) fn verdict(&self, part: &Part) -> Verdict {
+        self.verdicts.get(&part.group).cloned().unwrap_or_else(Verdict::unknown)
+    }
+}
+
+impl From<Sheet> for ClusterReport {
+    fn from(sheet: Sheet) -> ClusterReport {
+        ClusterReport::assess(sheet, |_| None)
+    }
+}
+
+impl From<ClusterReport> for Value {
+    fn from(report: ClusterReport) -> Value {
+        let mut whole = json!(report.sheet);
+        for (at, part) in report.sheet.groups.iter().enumerate() {
+            if let (Value::Object(group), Value::Object(verdict)) =
+                (&mut whole["groups"][at], json!(report.verdict(part)))
+            {
+                group.extend(verdict);
+            }
+        }
+        whole
+    }
+}
+
+impl TryFrom<Value> for ClusterReport {
+    type Error = serde_json::Error;
+
+    fn try_from(whole: Value) -> Result<ClusterReport, serde_json::Error> {
+        let mut report = ClusterReport::from(Sheet::deserialize(&whole)?);
+        // An older daemon reports no verdicts, and then the computed ones remain.
+        for (at, part) in report.sheet.groups.iter().enumerate() {
+            if let Ok(verdict) = Verdict::deserialize(&whole["groups"][at]) {
+                report.verdicts.insert(part.group.clone(), verdict);
+            }
+        }
+        Ok(report)
+    }
+}
+
+/// Returns whether the tree of a group was removed from all nodes, so that only the cluster state remembers it.
+pub(crate) fn is_retired(sheet: &Sheet, part: &Part) -> bool {
+    sheet.engine.is_none()
+        && part.node.is_none()
+        && part.candidates.is_empty()
+        && !sheet.nodes.iter().any(|node| node.trees.contains(&part.group))
+}
+
+fn assess(sheet: &Sheet, part: &Part, published: Option<Verdict>) -> Verdict {
+    let Some(name) = &part.node else {
+        return match () {
+            () if is_retired(sheet, part) => Verdict::new(Stopped, "No node has its tree."),
+            () if part.why.starts_with("stopped") => Verdict::new(Stopped, format!("It was {}.", part.why)),
+            () if sheet.engine.is_none() && sheet.revision == 0 => {
+                Verdict::new(Unknown, "etcd has not answered yet.")
+            }
+            () if sheet.engine.is_none() && part.by.is_none() => {
+                Verdict::new(Starting, "It has not been placed yet.")
+            }
+            () => Verdict::new(Failed, format!("It runs on no node: {}.", part.why)),
+        };
+    };
+    if let Some(waits) = &part.waits {
+        return Verdict::new(Failed, format!("It {waits}."));
+    }
+    let is_cut_off = *name == sheet.node && sheet.term.is_none();
+    if is_cut_off || sheet.node(name).is_none_or(|node| node.state != Seen::Alive) {
+        return Verdict::new(Unknown, format!("Its node {name} sends no heartbeats."));
+    }
+    match part.phase.as_deref() {
+        Some("active") => {
+            published.unwrap_or_else(|| Verdict::new(Healthy, format!("It is running on {name}.")))
+        }
+        Some("stopping") => Verdict::new(Stopped, format!("It is being stopped on {name}.")),
+        Some("stopped") => Verdict::new(Stopped, format!("It is stopped on {name}.")),
+        _ => Verdict::new(Starting, format!("It is starting on {name}.")),
+    }
+}

@@ -1,0 +1,143 @@
+//! Rows together with their conditions, as they are written to and read from JSON.
+
+use std::borrow::Cow;
+
+use serde::{Deserialize, Serialize, Serializer};
+
+use super::{Condition, Conditions, Count, Verdict};
+use crate::os::clock;
+use crate::record::format::is_within;
+use crate::record::view::Row;
+
+/// One row as `status --json` prints it. [`Row`] is public and cannot gain fields, so the verdict is added here.
+#[derive(Clone, Copy, Serialize)]
+pub(crate) struct Status<'a> {
+    #[serde(flatten)]
+    pub row: &'a Row,
+    #[serde(flatten)]
+    pub verdict: &'a Verdict,
+}
+
+/// Returns the response of `/v1/status` for the subtree `top`.
+///
+/// `rows` is called twice and must yield the same rows both times. That way a large view is never in memory as a whole.
+pub(crate) fn json_array<'a, I>(rows: impl Fn() -> I, top: &str, dropped: impl Fn(&str) -> u64) -> Vec<u8>
+where
+    I: Iterator<Item = Cow<'a, Row>>,
+{
+    let conditions = Conditions::of(rows(), clock::wall());
+    let mut text = vec![b'['];
+    for mut row in rows().filter(|row| is_within(&row.path, top)) {
+        let dropped = dropped(&row.path);
+        if dropped > row.dropped_lines {
+            row.to_mut().dropped_lines = dropped;
+        }
+        if text.len() > 1 {
+            text.push(b',');
+        }
+        // Writing plain data into memory cannot fail.
+        let _ = serde_json::to_writer(&mut text, &Status { row: &row, verdict: conditions.get(&row) });
+    }
+    text.push(b']');
+    text
+}
+
+/// Rows with their conditions. This is what a client reads `/v1/status` into.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(from = "Vec<Received>")]
+pub(crate) struct Report {
+    pub rows: Vec<Row>,
+    pub conditions: Conditions,
+}
+
+/// A row from a daemon of any release.
+#[derive(Deserialize)]
+struct Received {
+    #[serde(flatten)]
+    row: Row,
+    condition: Option<Condition>,
+    condition_reason: Option<String>,
+    services: Option<Count>,
+}
+
+impl From<Vec<Received>> for Report {
+    fn from(received: Vec<Received>) -> Report {
+        if received.iter().any(|one| one.condition.is_none()) {
+            return Report::assess(received.into_iter().map(|one| one.row).collect(), clock::wall());
+        }
+        let mut report = Report::default();
+        for Received { row, condition, condition_reason, services } in received {
+            let condition = condition.unwrap_or(Condition::Unknown);
+            report.push(
+                row,
+                Verdict { condition, reason: condition_reason.unwrap_or_default().into(), services },
+            );
+        }
+        report
+    }
+}
+
+impl Serialize for Report {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.iter())
+    }
+}
+
+impl Report {
+    /// Computes the conditions of `rows`.
+    pub(crate) fn assess(rows: Vec<Row>, now: u64) -> Report {
+        Report { conditions: Conditions::of(rows.iter().map(Cow::Borrowed), now), rows }
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = Status<'_>> {
+        self.rows.iter().map(|row| Status { row, verdict: self.conditions.get(row) })
+    }
+
+    /// Returns the condition of the first row, which is the root of a tree or subtree.
+    pub(crate) fn condition(&self) -> Condition {
+        self.iter().next().map_or(Condition::Unknown, |root| root.verdict.condition)
+    }
+
+    /// Returns the rows that have no supervisor in this report.
+    pub(crate) fn roots(&self) -> impl Iterator<Item = Status<'_>> {
+        let mut root: Option<&str> = None;
+        self.iter().filter(move |status| {
+            let is_root = root.is_none_or(|root| !is_within(&status.row.path, root));
+            if is_root {
+                root = Some(&status.row.path);
+            }
+            is_root
+        })
+    }
+
+    fn push(&mut self, row: Row, verdict: Verdict) {
+        if *self.conditions.get(&row) != verdict {
+            self.conditions.0.insert(row.path.clone(), verdict);
+        }
+        self.rows.push(row);
+    }
+
+    /// Appends the rows of other trees.
+    pub(crate) fn extend(&mut self, other: Report) {
+        self.rows.extend(other.rows);
+        self.conditions.0.extend(other.conditions.0);
+    }
+
+    /// Returns the part at and below `top`.
+    pub(crate) fn subtree(&self, top: &str) -> Report {
+        let mut part = Report::default();
+        for Status { row, verdict } in self.iter().filter(|status| is_within(&status.row.path, top)) {
+            part.push(row.clone(), verdict.clone());
+        }
+        part
+    }
+
+    /// Marks every row as unknown, because the daemon that reported it no longer answers.
+    pub(crate) fn into_unknown(mut self) -> Report {
+        for row in &self.rows {
+            let services = self.conditions.get(row).services;
+            self.conditions.0.insert(row.path.clone(), Verdict { services, ..Verdict::unknown() });
+        }
+        self
+    }
+}

@@ -1,0 +1,145 @@
+//! Trees that no daemon answers for. A tree that gave up must stay visible after its daemon has exited.
+//!
+//! The history is the first source, because it survives a restart of the console and `woodward forget` clears it. Where it
+//! cannot be found, as with `--socket` but no `--state`, the console relies on the events that it followed itself.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use crate::os::clock;
+use crate::record::condition::{self, Condition, GAVE_UP, Report};
+use crate::record::fact::FactLine;
+use crate::record::format::{is_within, rfc3339};
+use crate::record::kinds::FactKind;
+use crate::record::view::{Kind, Row, State, blank};
+
+/// The history is read again after this time, and whenever a tree comes or goes.
+const HISTORY_LIFETIME: Duration = Duration::from_secs(5);
+
+/// Takes the ids of the running trees, and returns a report for each other tree that has a recent history.
+pub(crate) type History = Arc<dyn Fn(&[String]) -> Vec<Report> + Send + Sync>;
+
+#[derive(Default)]
+pub(super) struct Absent {
+    history: Option<History>,
+    memory: Mutex<Memory>,
+}
+
+#[derive(Default)]
+struct Memory {
+    trees: BTreeMap<String, Tree>,
+    /// When the history was read, which trees were running then, and the result.
+    read: Option<(Instant, Vec<String>, Vec<Report>)>,
+}
+
+#[derive(Default)]
+struct Tree {
+    /// Its rows when a page last showed them. Empty if no page has been open.
+    rows: Vec<Row>,
+    /// Its `tree_ended` event, unless it has been started since.
+    end: Option<FactLine>,
+}
+
+impl std::fmt::Debug for Absent {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Absent").finish_non_exhaustive()
+    }
+}
+
+impl Absent {
+    pub(super) fn new(history: Option<History>) -> Absent {
+        Absent { history, memory: Mutex::default() }
+    }
+
+    fn memory(&self) -> MutexGuard<'_, Memory> {
+        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Notes the trees that daemons answer for.
+    pub(super) fn see_trees(&self, running: &[String]) {
+        let mut memory = self.memory();
+        for tree in running {
+            memory.trees.entry(tree.clone()).or_default().end = None;
+        }
+    }
+
+    pub(super) fn see_rows(&self, report: &Report) {
+        let mut memory = self.memory();
+        for (id, tree) in &mut memory.trees {
+            let rows: Vec<Row> = report.rows.iter().filter(|row| is_within(&row.path, id)).cloned().collect();
+            if !rows.is_empty() {
+                tree.rows = rows;
+            }
+        }
+    }
+
+    /// Notes an event, given as JSON.
+    pub(super) fn see_event(&self, json: &str) {
+        let Ok(event) = serde_json::from_str::<FactLine>(json) else { return };
+        let mut memory = self.memory();
+        let Some(tree) = memory.trees.get_mut(&event.path) else { return };
+        match event.kind() {
+            FactKind::TreeEnded => tree.end = Some(event),
+            FactKind::Starting => tree.end = None,
+            _ => {}
+        }
+    }
+
+    /// Returns the trees that are not `running` and have failed. If `is_in_doubt` because a daemon is silent or none
+    /// answers, it also returns the other trees that the console has seen.
+    pub(super) async fn report(&self, running: &[String], is_in_doubt: bool) -> Report {
+        let recorded = self.recorded(running).await;
+        let id = |report: &Report| report.rows.first().map(|root| root.path.clone()).unwrap_or_default();
+        let mut trees: BTreeMap<String, Report> = BTreeMap::new();
+        let memory = self.memory();
+        for (id, tree) in memory.trees.iter().filter(|(id, _)| !running.contains(id)) {
+            let report = tree.report(id);
+            // A failed tree that the history does not know has been forgotten.
+            if self.history.is_none() || report.condition() != Condition::Failed {
+                trees.insert(id.clone(), report);
+            }
+        }
+        for report in recorded {
+            let has_ended = report.condition() != Condition::Unknown;
+            if report.condition() == Condition::Failed || has_ended && trees.contains_key(&id(&report)) {
+                trees.insert(id(&report), report);
+            }
+        }
+        let mut all = Report::default();
+        let shown = trees.into_values().filter(|tree| is_in_doubt || tree.condition() == Condition::Failed);
+        shown.for_each(|tree| all.extend(tree));
+        all
+    }
+
+    async fn recorded(&self, running: &[String]) -> Vec<Report> {
+        let Some(history) = self.history.clone() else { return Vec::new() };
+        if let Some((at, before, reports)) = &self.memory().read
+            && at.elapsed() < HISTORY_LIFETIME
+            && before == running
+        {
+            return reports.clone();
+        }
+        let ids = running.to_vec();
+        let reports = tokio::task::spawn_blocking(move || history(&ids)).await.unwrap_or_default();
+        self.memory().read = Some((Instant::now(), running.to_vec(), reports.clone()));
+        reports
+    }
+}
+
+impl Tree {
+    fn report(&self, id: &str) -> Report {
+        let now = clock::wall();
+        let mut rows = self.rows.clone();
+        if rows.is_empty() {
+            rows.push(Row { kind: Kind::Supervisor, since: rfc3339(now), ..blank(id) });
+        }
+        let Some(end) = &self.end else { return Report::assess(rows, now).into_unknown() };
+        for row in rows.iter_mut().filter(|row| !matches!(row.state, State::Stopped | State::Parked)) {
+            (row.state, row.since) = (State::Stopped, rfc3339(end.at));
+            (row.pid, row.next, row.reason, row.health) = (None, None, None, None);
+        }
+        rows[0].reason = condition::cause_of_end(end).map(|cause| format!("{GAVE_UP}{cause}"));
+        Report::assess(rows, now)
+    }
+}
