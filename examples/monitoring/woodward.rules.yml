@@ -8,7 +8,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: No daemon answers on {{ $labels.instance }}
-          description: "Services run on without it, but nobody restarts them. On the host: woodward status"
+          description: "woodward has exited or hangs, so no service is supervised. On the host: woodward status"
 
       - alert: WoodwardSilent
         expr: woodward_silent > 0
@@ -18,6 +18,28 @@ groups:
           summary: "{{ $value }} of the daemons on {{ $labels.instance }} do not answer"
           description: "Nothing is known of their trees. On the host: woodward status"
 
+      - alert: WoodwardTreeFailed
+        # The path of a tree has no slash. The series remains after the tree's daemon has exited.
+        # A failover group that gave up here is left out once another node runs it.
+        expr: >-
+          woodward_condition{condition="failed", path!~".*/.*"} == 1
+          unless on (instance, tree) label_replace(woodward_cluster_group_up == 1, "tree", "$1", "group", "(.*)")
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.tree }} gave up and all its services are down"
+          description: "woodward why {{ $labels.tree }}"
+
+      - alert: WoodwardFailed
+        # A failed tree and a parked service have alerts of their own.
+        expr: >-
+          woodward_condition{condition="failed", path=~".*/.*"} == 1
+          unless on (instance, tree) woodward_condition{condition="failed", path!~".*/.*"}
+          unless on (instance, path) woodward_state{state="parked"}
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.path }} is down and will not be restarted"
+          description: "woodward why {{ $labels.path }}"
+
       - alert: WoodwardParked
         expr: woodward_state{state="parked"} == 1
         labels: { severity: critical }
@@ -26,8 +48,11 @@ groups:
           description: "woodward why {{ $labels.path }}, then woodward start {{ $labels.path }}"
 
       - alert: WoodwardDown
-        # What somebody has stopped, or nobody has started yet, is not down.
-        expr: woodward_child_up == 0 unless on (instance, path) woodward_state{state=~"stopped|parked"}
+        # A stopped service is down on purpose, and a failed service has been reported already.
+        expr: >-
+          woodward_child_up == 0
+          unless on (instance, path) woodward_condition{condition=~"stopped|failed"}
+          unless on (instance, path) woodward_state{state=~"stopped|parked"}
         for: 2m
         labels: { severity: critical }
         annotations:
@@ -88,6 +113,14 @@ groups:
         annotations:
           summary: "{{ $labels.group }} is up on no node"
           description: "woodward cluster why {{ $labels.group }}"
+
+      - alert: WoodwardGroupDegraded
+        expr: max by (cluster, group) (woodward_cluster_group_condition{condition="degraded"}) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A service of {{ $labels.group }} is down or failing"
+          description: "woodward cluster status"
 
       - alert: WoodwardNodeDown
         expr: max by (cluster, node) (woodward_cluster_node_up) == 0

@@ -3,6 +3,64 @@ rule_files: [woodward.rules.yml]
 evaluation_interval: 1m
 
 tests:
+  - name: a tree that gave up fires one alert, and a stopped tree fires none
+    interval: 1m
+    input_series:
+      - { series: 'woodward_condition{instance="h", tree="t", path="t", condition="failed"}', values: "1x10" }
+      - { series: 'woodward_condition{instance="h", tree="t", path="t/a", condition="failed"}', values: "1x10" }
+      - { series: 'woodward_child_up{instance="h", tree="t", path="t/a"}', values: "0x10" }
+      - { series: 'woodward_condition{instance="h", tree="u", path="u", condition="stopped"}', values: "1x10" }
+      - { series: 'woodward_condition{instance="h", tree="u", path="u/a", condition="stopped"}', values: "1x10" }
+      - { series: 'woodward_child_up{instance="h", tree="u", path="u/a"}', values: "0x10" }
+    alert_rule_test:
+      - alertname: WoodwardTreeFailed
+        eval_time: 0m
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: h, tree: t, path: t, condition: failed }
+            exp_annotations: { summary: t gave up and all its services are down, description: woodward why t }
+    promql_expr_test:
+      - expr: count(ALERTS)
+        eval_time: 10m
+        exp_samples: [{ value: 1 }]
+
+  - name: a group that gave up and has failed over fires no alert
+    interval: 1m
+    input_series:
+      - { series: 'woodward_condition{instance="h", tree="g", path="g", condition="failed"}', values: "1x10" }
+      - { series: 'woodward_cluster_group_up{instance="h", cluster="c", group="g"}', values: "1x10" }
+    alert_rule_test:
+      - { alertname: WoodwardTreeFailed, eval_time: 5m, exp_alerts: [] }
+
+  - name: a failed service in a running tree fires one alert, whether or not it is parked
+    interval: 1m
+    input_series:
+      - { series: 'woodward_condition{instance="h", tree="t", path="t", condition="degraded"}', values: "1x10" }
+      - { series: 'woodward_condition{instance="h", tree="t", path="t/a", condition="failed"}', values: "1x10" }
+      - { series: 'woodward_condition{instance="h", tree="t", path="t/b", condition="failed"}', values: "1x10" }
+      - { series: 'woodward_state{instance="h", tree="t", path="t/b", state="parked"}', values: "1x10" }
+    alert_rule_test:
+      - alertname: WoodwardFailed
+        eval_time: 0m
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: h, tree: t, path: t/a, condition: failed }
+            exp_annotations: { summary: t/a is down and will not be restarted, description: woodward why t/a }
+    promql_expr_test:
+      - expr: count(ALERTS)
+        eval_time: 10m
+        exp_samples: [{ value: 2 }]
+
+  - name: a failover group that stays degraded fires a warning
+    interval: 1m
+    input_series:
+      - { series: 'woodward_cluster_group_condition{instance="h", cluster="c", group="g", condition="degraded"}', values: "1x10" }
+    alert_rule_test:
+      - { alertname: WoodwardGroupDegraded, eval_time: 2m, exp_alerts: [] }
+      - alertname: WoodwardGroupDegraded
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { severity: warning, cluster: c, group: g }
+            exp_annotations: { summary: A service of g is down or failing, description: woodward cluster status }
+
   - name: one that is parked is told at once, one that somebody stopped is not
     interval: 1m
     input_series:

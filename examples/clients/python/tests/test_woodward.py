@@ -105,6 +105,7 @@ def test_a_client_has_the_verbs_of_woodward(site: Tree) -> None:
 
     assert site.stop("camera").path == "site/camera"
     assert not site.is_up() and site.status("camera")[0].state == "stopped"
+    assert site.status("camera")[0].condition == "stopped" and site.status()[0].condition == "degraded"
     site.start("camera")
     site.hold("mount", "measuring", lasts=90)
     held = site.status("mount")[0].held

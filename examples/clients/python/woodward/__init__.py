@@ -25,6 +25,7 @@ from .model import (
     Outcome,
     PathForecast,
     Row,
+    Services,
     Step,
     Why,
 )
@@ -47,6 +48,7 @@ __all__ = [
     "Outcome",
     "PathForecast",
     "Row",
+    "Services",
     "Step",
     "Stream",
     "Why",

@@ -61,6 +61,16 @@ class Health:
     last_failure: Optional[Failure] = None
     starved: Optional[str] = None
     waits_for: Optional[str] = None
+    failing: int = 0
+    """Checks missed since the last successful one."""
+
+
+@dataclass(frozen=True)
+class Services:
+    """How many services are up or have completed, out of those that are supposed to run."""
+
+    up: int
+    total: int
 
 
 @dataclass(frozen=True)
@@ -93,6 +103,12 @@ class Row:
     """What the service says of itself."""
     health: Optional[Health] = None
     manual: bool = False
+    condition: Optional[str] = None
+    """`healthy`, `starting`, `degraded`, `failed`, `stopped` or `unknown`. None if the daemon is too old to report it."""
+    condition_reason: Optional[str] = None
+    """A sentence that explains the condition."""
+    services: Optional[Services] = None
+    """For a supervisor, the services below it."""
 
     @property
     def is_good(self) -> bool:
