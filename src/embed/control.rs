@@ -28,7 +28,7 @@ pub struct Control {
     pub(super) life: watch::Receiver<()>,
 }
 
-/// Why something was not done: `cannot restart site/poller: it is held`.
+/// Why something was not done: `cannot restart site/poller: its start failed`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot {verb} {path}: {why}")]
 #[non_exhaustive]
@@ -140,12 +140,12 @@ impl Control {
         }
     }
 
-    /// Resolves when every child is up, or has done its work: true; or when the tree is over before that: false.
+    /// Resolves when every child is up, or has done its work: true; or when the tree is over or a child has failed for good before that: false.
     pub async fn ready(&self) -> bool {
         let mut statuses = self.statuses();
         loop {
             let Some(view) = self.next(&mut statuses).await else { return false };
-            if is_over(&view) {
+            if is_over(&view) || view.rows().any(|row| row.state == State::Parked && row.next.is_none()) {
                 return false;
             }
             if view.version > 0 && view.rows().all(is_settled) {

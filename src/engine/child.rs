@@ -11,16 +11,17 @@
 //! ended, and its supervisor has not yet looked: OTP calls such a child running. `Pending{None}` is OTP's `restarting`:
 //! the message to try again is in the supervisor's mailbox; `Pending{Some}` is counted and waits for its back-off.
 
+use crate::effect::ErrorKind;
 use crate::event::{Exit, Gen, Key, PathId};
 use crate::fact::{Fact, Incident, What};
-use crate::node::{Node, NodeIx};
+use crate::node::{Node, NodeIx, WaitOf};
 use crate::place::{FOREST, Past};
 use crate::plan::Item;
 use crate::restart::Window;
 use crate::spec::{Ends, Restart, Shutdown, Worker};
 use crate::time::Time;
 use crate::timers::{Alarm, TimerId};
-use crate::{Effect, Engine, Reason};
+use crate::{Effect, Engine, Reason, Reply};
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 use std::time::Duration;
@@ -364,6 +365,9 @@ impl Engine {
 
     /// Forgets a child and its specification.
     pub(crate) fn drop_child(&mut self, c: ChildIx) {
+        // No later event could answer these requests.
+        self.answer(c, |of| of == WaitOf::Gone, Reply::Ok);
+        self.answer(c, |_| true, Reply::Error(ErrorKind::StartFailed));
         self.set(c, ChildStatus::Down);
         self.disarm(c);
         self.unlink_edges(c);
@@ -393,6 +397,10 @@ impl Engine {
             self.places.vacate(self.child[c].path, c, self.child[c].past);
             self.child[c].generation = Gen(0);
             self.child.free(c);
+        }
+        // The rows of children that were dropped earlier change too.
+        for below in self.places.all_below(self.nodes[n].path) {
+            self.places.touch(below);
         }
         let node = &mut self.nodes[n];
         (node.first, node.last, node.len) = (NOBODY, NOBODY, 0);

@@ -68,7 +68,12 @@ impl Engine {
         if shuts_down {
             self.fact(c, What::AutoShutdown);
         }
-        if !self.over(c) && shuts_down {
+        let (path, gave_up) = (self.child[c].path, self.child[c].gave_up().is_some());
+        let tree_ends = self.over(c);
+        if gave_up {
+            self.dropped_because(path, Reason::Crash);
+        }
+        if !tree_ends && shuts_down {
             self.end_node(n, Reason::Shutdown);
         }
     }

@@ -78,6 +78,8 @@ impl Engine {
     fn consider_neighbours(&mut self, n: NodeIx, c: ChildIx) {
         let mut look = self.edges(c, |e| &e.dependents).to_vec();
         look.retain(|&x| self.child[x].st == ChildStatus::Waiting);
+        // Their rows name the dependency that they wait for.
+        look.iter().for_each(|&x| self.touch(x));
         if self.nodes[n].marked > 0 {
             look.extend(self.nearest(c, |e| &e.after));
         }
@@ -119,6 +121,24 @@ impl Engine {
                 matches!(self.child[a].st, ChildStatus::Up { ready: true } | ChildStatus::Done)
                     && !self.child[a].mark
             })
+    }
+
+    /// Returns whether `c` could not start again after a restart, because it waits for a child that is stopped or parked.
+    /// `with_siblings`: the restart also starts the siblings that are down and not held.
+    pub(crate) fn lacks_dependency(&self, c: ChildIx, with_siblings: bool) -> bool {
+        let mut seen = HashSet::new();
+        let mut open = vec![c];
+        while let Some(x) = open.pop() {
+            for &a in self.edges(x, |e| &e.after) {
+                match self.child[a].st {
+                    ChildStatus::Parked => return true,
+                    ChildStatus::Down if !with_siblings || self.is_held(a) => return true,
+                    ChildStatus::Waiting if seen.insert(a) => open.push(a),
+                    _ => {}
+                }
+            }
+        }
+        false
     }
 
     fn is_barred(&self, n: NodeIx, c: ChildIx) -> bool {

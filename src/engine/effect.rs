@@ -150,13 +150,13 @@ pub enum ErrorKind {
     BadSpec,
     /// Not available with this strategy.
     SimpleOneForOne,
-    /// *Beyond OTP*: a temporary child cannot be restarted by hand.
+    /// Not returned any more: an operator can restart a temporary child.
     Temporary,
     /// *Beyond OTP*: overtaken by a stop from above or by another request.
     Overtaken,
     /// *Beyond OTP*: that tree exists already.
     TreeExists,
-    /// *Beyond OTP*: held by a person, who must release it first.
+    /// *Beyond OTP*: it is held, or a restart is refused because one of its dependencies is stopped or parked.
     Held,
 }
 
@@ -175,7 +175,7 @@ impl ErrorKind {
             ErrorKind::Temporary => "it is temporary, and its supervisor has forgotten it",
             ErrorKind::Overtaken => "another request or a stop from above came in between",
             ErrorKind::TreeExists => "that tree runs already",
-            ErrorKind::Held => "it is held",
+            ErrorKind::Held => "it is held, or one of its dependencies is stopped or parked",
         }
     }
 }

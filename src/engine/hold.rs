@@ -18,8 +18,12 @@ use crate::{Effect, Engine, Reply};
 
 impl Engine {
     /// A person's verb has arrived.
-    pub(crate) fn by_hand(&mut self, request: Request) {
+    pub(crate) fn by_hand(&mut self, mut request: Request) {
         let Request { id, to, .. } = request;
+        if matches!(request.verb, Verb::Restart { .. }) && self.places[to].is_stopped() {
+            // As in systemd and supervisord, restarting a stopped service starts it.
+            request.verb = Verb::Start;
+        }
         match request.verb {
             Verb::Hold { until } => {
                 self.hold(to, until);
@@ -91,14 +95,17 @@ impl Engine {
         }
     }
 
-    /// What a person stopped or a limit parked below `path`, in the order of the plan.
+    /// Collects the children below `path` that are stopped, parked or failed, in the order of the plan.
     fn collect_kept_down(&self, path: PathId, into: &mut Vec<PathId>) {
         for below in self.places.all_below(path) {
             if self.planned_at(below).is_some_and(|item| item.is_manual()) && self.places[below].is_stopped()
             {
                 continue;
             }
-            if self.places[below].is_stopped() || self.places[below].parked().is_some() {
+            if self.places[below].is_stopped()
+                || self.places[below].parked().is_some()
+                || self.has_failed(below)
+            {
                 into.push(below);
             }
             self.collect_kept_down(below, into);

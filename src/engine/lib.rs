@@ -14,6 +14,7 @@ pub mod cluster;
 mod decide;
 mod dependencies;
 pub mod difference;
+mod dropped;
 pub mod effect;
 pub mod engine;
 pub mod event;

@@ -261,7 +261,7 @@ impl Engine {
                 self.set(x, ChildStatus::Waiting);
             }
             self.child[x].want = Want::Up;
-            if x == c || !self.child[x].is_temporary() {
+            if x == c || !self.child[x].is_temporary() || self.waits(x, WaitOf::Start) {
                 start.push(x);
             }
         }
@@ -319,7 +319,7 @@ impl Engine {
         }
     }
 
-    /// A person stops a child that the operation is starting or still has to start: as if it had declined.
+    /// An operator stops a child that the operation is starting or still has to start. The operation continues without it.
     pub(crate) fn cancel_start(&mut self, n: NodeIx, c: ChildIx) -> bool {
         let Some(op) = &self.nodes[n].op else { return false };
         if !op.start.iter().any(|x| x == c) {
@@ -327,6 +327,8 @@ impl Engine {
         }
         match self.child[c].st {
             ChildStatus::Starting | ChildStatus::Up { ready: false } => {
+                // Its exit belongs to the operator's request, not to the start that is cancelled.
+                self.child[c].incident = self.cause;
                 self.ask_because(c, crate::child::Stop::Declined)
             }
             ChildStatus::Waiting | ChildStatus::Pending { .. } | ChildStatus::Down => {

@@ -152,10 +152,15 @@ impl Engine {
     /// Did its work, or declined to do it. No process and not an error: the specification stays.
     fn done(&mut self, c: ChildIx, reply: Reply, by_hand: bool) {
         self.disarm(c);
+        if by_hand {
+            self.answer(c, |of| of == WaitOf::Start, Reply::Error(ErrorKind::Overtaken));
+        }
         self.answer(c, |of| of != WaitOf::Gone, reply);
         self.answer(c, |of| of == WaitOf::Gone, Reply::Ok);
         self.child[c].at = self.now;
-        self.set(c, ChildStatus::Done);
+        // A start that an operator cancelled has not done its work.
+        self.set(c, if by_hand { ChildStatus::Down } else { ChildStatus::Done });
+        let path = self.child[c].path;
         if self.is_tree(c) {
             self.tree_ended(c);
         } else if !by_hand {
@@ -164,6 +169,7 @@ impl Engine {
             self.leave_op(c);
             self.drop_child(c);
         }
+        self.dropped_because(path, if by_hand { Reason::Shutdown } else { Reason::Normal });
     }
 
     pub(crate) fn leave_op(&mut self, c: ChildIx) {
@@ -253,7 +259,9 @@ impl Engine {
             self.set(c, ChildStatus::Down);
             self.park(c, None);
         } else if self.child[c].is_temporary() {
+            let path = self.child[c].path;
             self.over(c);
+            self.dropped_because(path, Reason::FailedStart);
         } else if self.is_held(c) {
             self.set(c, ChildStatus::Down);
         } else {
@@ -330,6 +338,7 @@ impl Engine {
                 if self.is_initial(c) || self.is_in_flight(c) || self.nodes[n].is_ending() {
                     self.start_failed(c, FailedStart::TooLate);
                 } else {
+                    self.answer(c, |of| of == WaitOf::Start, Reply::Error(ErrorKind::StartFailed));
                     self.set(c, ChildStatus::Ended { reason, early: false });
                     self.post(n, Msg::End(c, generation));
                 }

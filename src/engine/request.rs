@@ -8,7 +8,8 @@ use crate::fact::What;
 use crate::node::{FOREST_NODE, Msg, NodeIx, Request, WaitOf, Waiter};
 use crate::place::Past;
 use crate::plan::Item;
-use crate::{Engine, Reply};
+use crate::spec::Strategy;
+use crate::{Engine, Reason, Reply};
 use std::sync::Arc;
 
 impl Engine {
@@ -245,7 +246,9 @@ impl Engine {
                 if let Some(op) = &mut self.nodes[n].op {
                     op.forget(c);
                 }
+                let path = self.child[c].path;
                 self.drop_child(c);
+                self.dropped_because(path, Reason::Normal);
                 Reply::Ok
             }
         }
@@ -344,8 +347,10 @@ impl Engine {
                 self.terminate(n, id, c)
             }
             Verb::Restart { only } => match self.child[c].st {
-                _ if self.child[c].is_temporary() => Some(Reply::Error(ErrorKind::Temporary)),
-                _ if self.places[to].is_stopped() => Some(Reply::Error(ErrorKind::Held)),
+                _ if self.places[to].is_stopped() => Some(Reply::Error(ErrorKind::Overtaken)),
+                ChildStatus::Starting | ChildStatus::Up { .. } if self.could_not_return(n, c, only) => {
+                    Some(Reply::Error(ErrorKind::Held))
+                }
                 ChildStatus::Parked => {
                     self.wait_for(c, id, WaitOf::Start);
                     self.unpark(c);
@@ -362,6 +367,12 @@ impl Engine {
             },
             _ => Some(Reply::Error(ErrorKind::NotFound)),
         }
+    }
+
+    /// Returns whether a restart would stop `c` and then be unable to start it. A held supervisor starts no children.
+    fn could_not_return(&self, n: NodeIx, c: ChildIx, only: bool) -> bool {
+        let with_siblings = !only && self.nodes[n].sup.strategy == Strategy::OneForAll;
+        self.child[c].is_supervisor() && self.is_held(c) || self.lacks_dependency(c, with_siblings)
     }
 
     fn start_by_hand(&mut self, n: NodeIx, id: ReqId, c: ChildIx) -> Option<Reply> {
@@ -390,7 +401,7 @@ impl Engine {
         None
     }
 
-    /// No record: a planned temporary child that has ended can be started again by a person, in its place.
+    /// Serves a request for a dropped child. An operator can start a declared temporary child again, at its declared position.
     fn serve_missing(&mut self, n: NodeIx, id: ReqId, to: PathId, verb: Verb) -> Option<Reply> {
         let name = self.places[to].name.clone();
         let planned = self.nodes[n]
@@ -400,11 +411,15 @@ impl Engine {
             .find(|item| item.id == name && !self.nodes[n].sup.is_pool())
             .cloned();
         match (verb, planned) {
-            (Verb::Start, Some(item)) => {
+            (Verb::Start | Verb::Restart { .. }, Some(_)) if self.places[to].is_stopped() => {
+                Some(Reply::Error(ErrorKind::Overtaken))
+            }
+            (Verb::Start | Verb::Restart { .. }, Some(item)) => {
                 self.places[to].dynamic = false;
                 let c = self.add_child(n, item, to, ChildStatus::Waiting);
                 self.reorder(n);
                 self.link_edges(c);
+                self.fact(c, What::StartedByHand);
                 self.wait_for(c, id, WaitOf::Start);
                 self.bring_up(c);
                 None

@@ -232,7 +232,10 @@ impl Engine {
         self.unmark(c);
         self.disarm(c);
         let ending = self.nodes[n].is_ending();
-        let goes_up = !ending && self.child[c].want == Want::Up && !self.is_held(c);
+        let (path, ran) = (self.child[c].path, self.child[c].st.is_live());
+        // An operator's restart also applies to a child that is held or temporary.
+        let requested = self.waits(c, WaitOf::Start) && !self.places.is_kept_down(path);
+        let goes_up = !ending && self.child[c].want == Want::Up && (requested || !self.is_held(c));
         if self.child[c].st == ChildStatus::Parked {
             return;
         }
@@ -246,7 +249,7 @@ impl Engine {
             let until = (self.child[c].at + delay).max(self.now);
             self.set(c, ChildStatus::Pending { until: Some(until) });
             self.arm(c, until, Alarm::Go(c));
-        } else if goes_up && !self.child[c].is_temporary() {
+        } else if goes_up && (requested || !self.child[c].is_temporary()) {
             self.set(c, ChildStatus::Waiting);
         } else if let Some(until) = self.places[self.child[c].path].parked().filter(|_| !ending) {
             self.park(c, until);
@@ -260,9 +263,14 @@ impl Engine {
                 && (goes_up || self.child[c].is_sick())
             {
                 // Stopped with its group, or because it hung.
+                let reason = if self.child[c].is_sick() { Reason::Sick } else { Reason::Killed };
                 self.over(c);
+                self.dropped_because(path, reason);
             } else if !ending && self.is_dropped_when_down(c) {
                 self.drop_child(c);
+                if ran {
+                    self.dropped_because(path, Reason::Shutdown);
+                }
             }
         }
     }

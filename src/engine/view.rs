@@ -2,6 +2,7 @@
 
 use crate::Engine;
 use crate::child::{ChildIx, ChildStatus};
+use crate::dropped::is_failure;
 use crate::event::{Exit, Gen, Key, PathId, Reason};
 use crate::node::{FOREST_NODE, Phase};
 use crate::place::FOREST;
@@ -37,7 +38,8 @@ pub struct Row {
     pub hold: Option<Hold>,
     /// A person stopped it.
     pub stopped_by_hand: bool,
-    /// It is planned so that a person starts it, and nobody has.
+    /// It is meant to be down until an operator starts it: it has `autostart = false`, or it is temporary and its failure was
+    /// acknowledged with `stop`.
     pub manual: bool,
     /// When a back-off, a parking or a deadline of readiness ends.
     pub next: Option<Time>,
@@ -71,7 +73,7 @@ pub enum State {
     Stopped,
     /// A one-shot that did its work, or a child that declined.
     Done,
-    /// Down until a person or a time.
+    /// Down until an operator starts it or its retry time comes. A declared temporary child that failed is shown as parked.
     Parked,
 }
 
@@ -155,10 +157,24 @@ impl Engine {
     fn push_rows(&self, c: ChildIx, rows: &mut Vec<Row>) {
         rows.push(self.row_of(c));
         match (self.child[c].sub, self.child[c].item.supervisor()) {
-            (Some(n), _) if self.nodes[n].phase != Phase::Opening => {
+            (Some(n), sup) if self.nodes[n].phase != Phase::Opening => {
+                let items = sup.filter(|sup| !sup.is_pool()).map_or(&[][..], |sup| &sup.items[..]);
+                let above = self.child[c].path;
+                let dropped = items.iter().enumerate().filter_map(|(at, item)| {
+                    let path = self.places.below(above, &item.id)?;
+                    (self.places[path].child.is_none() && self.keeps_row(path)).then_some((at, path, item))
+                });
+                let mut dropped = dropped.peekable();
                 for c in self.children(n) {
+                    let place = &self.places[self.child[c].path];
+                    while let Some((_, path, item)) =
+                        dropped.next_if(|(at, ..)| place.dynamic || *at < place.nth as usize)
+                    {
+                        self.push_absent_child(path, item, rows);
+                    }
                     self.push_rows(c, rows);
                 }
+                dropped.for_each(|(_, path, item)| self.push_absent_child(path, item, rows));
             }
             (_, Some(sup)) => self.push_absent(self.child[c].path, sup, rows),
             (_, None) => {}
@@ -168,10 +184,14 @@ impl Engine {
     fn push_absent(&self, above: PathId, sup: &SupervisorSpec, rows: &mut Vec<Row>) {
         for item in sup.items.iter().filter(|_| !sup.is_pool()) {
             let Some(path) = self.places.below(above, &item.id) else { continue };
-            rows.push(self.row_of_absent(path, item));
-            if let Some(sup) = item.supervisor() {
-                self.push_absent(path, sup, rows);
-            }
+            self.push_absent_child(path, item, rows);
+        }
+    }
+
+    fn push_absent_child(&self, path: PathId, item: &Item, rows: &mut Vec<Row>) {
+        rows.push(self.row_of_absent(path, item));
+        if let Some(sup) = item.supervisor() {
+            self.push_absent(path, sup, rows);
         }
     }
 
@@ -186,13 +206,10 @@ impl Engine {
     /// The specification of a path nobody is at now.
     fn planned(&self, id: PathId) -> Option<Arc<Item>> {
         let place = &self.places[id];
-        if place.parent == FOREST {
+        if place.parent == FOREST || self.is_dropped(id) && !self.keeps_row(id) {
             return None;
         }
         let above = match self.places[place.parent].child {
-            Some(c) if self.child[c].sub.is_some_and(|n| self.nodes[n].phase != Phase::Opening) => {
-                return None;
-            }
             Some(c) => self.child[c].item.clone(),
             None => self.planned(place.parent)?,
         };
@@ -215,8 +232,14 @@ impl Engine {
             .as_ref()
             .filter(|_| child.st == ChildStatus::Waiting)
             .and_then(|e| {
-                e.after.iter().find(|&&a| {
+                let unmet = e.after.iter().filter(|&&a| {
                     !matches!(self.child[a].st, ChildStatus::Up { ready: true } | ChildStatus::Done)
+                });
+                // The dependency that is least likely to come up by itself is the one an operator has to know about.
+                unmet.min_by_key(|&&a| match self.child[a].st {
+                    ChildStatus::Down | ChildStatus::Parked => 0,
+                    ChildStatus::Waiting => 1,
+                    _ => 2,
                 })
             })
             .map(|&a| self.child[a].path);
@@ -232,6 +255,7 @@ impl Engine {
                 ChildStatus::Ended { .. } | ChildStatus::Stopping { .. } => State::Stopping,
                 ChildStatus::Pending { .. } => State::Backoff,
                 ChildStatus::Done => State::Done,
+                ChildStatus::Parked if self.is_acknowledged(child.path) => State::Stopped,
                 ChildStatus::Parked => State::Parked,
             },
             manual: self.waits_for_a_person(child.path),
@@ -247,17 +271,32 @@ impl Engine {
         let mut at = path;
         while at != FOREST {
             if self.places[at].is_stopped() {
-                return self.planned_at(at).is_some_and(|item| item.is_manual());
+                return self.is_acknowledged(at) || self.planned_at(at).is_some_and(|item| item.is_manual());
             }
             at = self.places[at].parent;
         }
         false
     }
 
+    /// Returns whether an operator has stopped a temporary child after it failed.
+    fn is_acknowledged(&self, path: PathId) -> bool {
+        let place = &self.places[path];
+        place.is_stopped()
+            && match place.child.map(|c| &self.child[c]) {
+                None => self.has_failed(path),
+                Some(child) if !child.is_temporary() => false,
+                Some(child) => {
+                    child.st == ChildStatus::Parked
+                        || child.st == ChildStatus::Down && is_failure(child.past.reason)
+                }
+            }
+    }
+
     fn row_of_absent(&self, path: PathId, item: &Item) -> Row {
         let place = &self.places[path];
         let parked = place.parked();
-        let state = if parked.is_some() { State::Parked } else { State::Stopped };
+        let failed = self.has_failed(path) && !place.is_stopped();
+        let state = if parked.is_some() || failed { State::Parked } else { State::Stopped };
         let manual = self.waits_for_a_person(path);
         let key = item.worker().map(|_| item.key);
         Row { key, state, manual, next: parked.flatten(), ..self.row_of_place(path) }

@@ -4,6 +4,8 @@
 mod essential;
 #[path = "rules/extended.rs"]
 mod extended;
+#[path = "rules/operator.rs"]
+mod operator;
 #[path = "common/play.rs"]
 mod play;
 #[path = "rules/reload.rs"]
@@ -769,7 +771,8 @@ fn restart_is_the_group_of_a_crash_uncounted() {
         "supervisor t
          worker t/a restart=temporary",
         "boot => open t, start a, ready t, reply ok
-         a: restart => reply Temporary",
+         a: restart => restart a 0, ask a 5000
+         a exit 0 => start a, reply ok",
     );
 }
 

@@ -43,7 +43,8 @@ impl Kernel {
                 monitor.note(id, true);
                 continue;
             };
-            monitor.note(id, !is_missed(&row));
+            // A temporary child that is gone must not suspend the health checks of other services for ever.
+            monitor.note(id, !is_missed(&row) || engine.is_dropped(id));
             let worker = row.key.and_then(|key| table.worker(key));
             let (Some(live), Some(worker)) = (live.get_mut(&row.generation), worker) else { continue };
             let up = row.state == State::Up;
