@@ -170,6 +170,8 @@ impl WorkerState {
             return self.signal();
         }
         self.lock().helper = Helper::Idle;
+        // A paused service could not react to its stop command.
+        self.context.os.signal(&self.child.path, self.generation.0, Role::Main, libc::SIGCONT, Scope::Main);
         self.context.os.command(&self.child.path, self.generation.0);
         Step::Commanding
     }
@@ -196,7 +198,13 @@ impl WorkerState {
         match self.lock().aim {
             // The kill may have come before there was anything to kill.
             Aim::Kill => os.kill(path, generation),
-            Aim::Run | Aim::Stop => os.signal(path, generation, Role::Main, stop.signal, scope),
+            Aim::Run | Aim::Stop => {
+                os.signal(path, generation, Role::Main, stop.signal, scope);
+                // A paused process handles the stop signal only when it continues.
+                if !matches!(stop.signal, libc::SIGKILL | libc::SIGCONT) {
+                    os.signal(path, generation, Role::Main, libc::SIGCONT, scope);
+                }
+            }
         }
         os.command_over(path, generation);
         Step::Signalled
