@@ -12,6 +12,7 @@ use super::page;
 use super::selection::Selection;
 use super::style::{Style, blanks, width};
 use super::target::{Target, misread};
+use super::wait::{self, Timeout, Wait};
 use crate::control::client::{Client, Endpoint, encode};
 use crate::control::message::{Problem, Step};
 use crate::os::clock;
@@ -25,13 +26,15 @@ use crate::runtime::view::{Row, State};
 /// Which daemon, and how it is told.
 #[derive(clap::Args)]
 pub struct RequestArgs {
-    /// Why, for those who see it
+    /// The reason, shown in the status and the event log
     #[arg(short, long = "message", value_name = "TEXT")]
     message: Option<String>,
-    /// Do not wait until it is done
+    /// Return as soon as the request is accepted
     #[arg(long)]
     no_wait: bool,
-    /// What happens, one object a line, the outcome last
+    #[command(flatten)]
+    timeout: Timeout,
+    /// Print progress as JSON lines, with the outcome last
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -54,7 +57,11 @@ pub fn act(args: &RequestArgs, request: &ChildRequest<'_>) -> ExitCode {
 }
 
 fn all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, Failure> {
+    let whom = if request.who.all { "all trees".to_owned() } else { request.who.paths.join(", ") };
+    let wait = Wait::start(&format!("{} {whom}", request.verb), &args.timeout);
     let client = args.target.client()?;
+    // `reload --all` skips trees that have nothing to reload, unless that is true of all trees.
+    let (mut skipped, mut succeeded) = (None, false);
     let mut worst = Code::Done;
     let mut restarted: HashSet<String> = HashSet::new();
     // Of each daemon asked once: the whole tree file is read for it.
@@ -65,23 +72,24 @@ fn all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, Failure> 
         if request.verb == "restart" && above.any(|path| restarted.contains(path)) {
             continue;
         }
-        let (along, mut ended) = one(args, request, &client, endpoint, &path)?;
+        let (along, ended) = one(args, request, &client, endpoint, &path, &wait)?;
         restarted.extend(along);
-        if ended.is_ok() && request.verb == "start" && !args.no_wait && request.query.is_empty() {
-            for below in stopped_below(&client, endpoint, &path)? {
-                ended = ended.and(one(args, request, &client, endpoint, &below)?.1);
-            }
-        }
         if ended.is_ok() && ["start", "restart"].contains(&request.verb) && !args.no_wait && !args.json {
             let forecasts = forecasts.entry(&endpoint.socket).or_insert_with(|| foresee(&client, endpoint));
             unapplied(forecasts, &path).inspect(|hint| report::print(&format!("hint: {hint}\n")));
         }
-        if let Err(failure) = ended {
-            failure.report();
-            worst = if worst == Code::Done { failure.code } else { worst };
+        match ended {
+            Ok(()) => succeeded = true,
+            Err(failure) if request.verb == "reload" && request.who.all && failure.code == Code::Usage => {
+                skipped = Some(failure);
+            }
+            Err(failure) => {
+                failure.report();
+                worst = if worst == Code::Done { failure.code } else { worst };
+            }
         }
     }
-    Ok(worst)
+    skipped.filter(|_| !succeeded && worst == Code::Done).map_or(Ok(worst), Err)
 }
 
 /// Asks for one path: whom it takes along, and how it ended.
@@ -91,7 +99,9 @@ fn one(
     client: &Client,
     endpoint: &Endpoint,
     path: &str,
+    wait: &Wait,
 ) -> Result<(Vec<String>, Result<(), Failure>), Failure> {
+    wait.for_paths(&endpoint.socket, vec![path.to_owned()]);
     let mut uri = format!("/v1/{}?path={}", request.verb, encode(path));
     for (name, value) in &request.query {
         uri.push_str(&format!("&{}={}", encode(name), encode(value)));
@@ -107,8 +117,9 @@ fn one(
     client.stream(&Method::POST, vec![(endpoint, uri)], |text| {
         let step: Step = serde_json::from_str(text).map_err(|error| misread(&error))?;
         let told = printer.step(&step, clock::wall());
-        report::print(&if args.json { format!("{text}\n") } else { told });
+        wait::print(&if args.json { format!("{text}\n") } else { told });
         if let Step::Plan { goes_along, .. } = step {
+            wait.for_paths(&endpoint.socket, [&[path.to_owned()], &goes_along[..]].concat());
             along = goes_along;
         }
         Ok(())
@@ -154,14 +165,6 @@ fn unapplied(forecasts: &Result<Vec<Forecast>, Problem>, path: &str) -> Option<S
     };
     let whose = format!("{}{}{more}", first.path, key.unwrap_or_default());
     Some(format!("the tree file says something else by now for {whose}: woodward apply"))
-}
-
-/// What a person has stopped below a supervisor that is to be started: it is meant too.
-fn stopped_below(client: &Client, endpoint: &Endpoint, path: &str) -> Result<Vec<String>, Failure> {
-    let rows: Vec<Row> = client.get(endpoint, &format!("/v1/status/{}", encode(path)))?;
-    let stopped = |row: &Row| row.reason.as_deref().is_some_and(|reason| reason.starts_with("stopped "));
-    let by_hand = |row: &&Row| row.state == State::Stopped && stopped(row) && row.path != path;
-    Ok(rows.iter().filter(by_hand).map(|row| row.path.clone()).collect())
 }
 
 /// Turns steps into lines. One line per child: it is begun when something starts or stops, and ended, if no other child

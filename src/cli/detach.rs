@@ -14,10 +14,12 @@ use nix::unistd::Pid;
 
 use super::is_up::{self, Found};
 use super::target::Target;
+use super::wait::{Timeout, Wait};
 use crate::control::client::Client;
 use crate::control::places::Places;
 use crate::os::detach::detach;
 use crate::record::console::LOG;
+use crate::record::format::from_rfc3339;
 use crate::report::{self, Code, Failure};
 
 /// It has to be up for so long.
@@ -28,7 +30,7 @@ const LINES: usize = 20;
 const NO_TIMEOUT: Duration = Duration::from_secs(10 * 365 * 86_400);
 
 /// `Ok(None)`: this process is to be woodward; else how the command ends.
-pub(super) fn begin(places: &Places) -> Result<Option<ExitCode>, Failure> {
+pub(super) fn begin(places: &Places, timeout: &Timeout) -> Result<Option<ExitCode>, Failure> {
     let cannot = |path: &Path, error: std::io::Error| {
         Failure::new(Code::NotPermitted, format!("cannot run in the background: {}: {error}", path.display()))
     };
@@ -36,7 +38,12 @@ pub(super) fn begin(places: &Places) -> Result<Option<ExitCode>, Failure> {
     let before = log.metadata().map_or(0, |meta| meta.len());
     let Some(pid) = detach(&log).map_err(|error| cannot(&path, error))? else { return Ok(None) };
     woodward_keeper::first::unblock();
-    Ok(Some(report::end(follow(Pid::from_raw(pid), places, &path, before))))
+    // Threads may only be started after the fork.
+    let wait = Wait::start("bring everything up", timeout);
+    wait.for_paths(&places.socket, Vec::new());
+    let outcome = follow(Pid::from_raw(pid), places, &path, before);
+    drop(wait);
+    Ok(Some(report::end(outcome)))
 }
 
 /// What a woodward in the background writes to: beside the history, or where there is no room for it in the run state.
@@ -114,7 +121,7 @@ fn over(code: i32, log: &Path, before: u64) -> Result<Code, Failure> {
     if lines.len() > LINES {
         report::say(format_args!("... ({})", log.display()));
     }
-    lines[lines.len().saturating_sub(LINES)..].iter().for_each(report::say);
+    lines[lines.len().saturating_sub(LINES)..].iter().for_each(|line| report::say(without_timestamp(line)));
     if code != 0 {
         // Whatever woodward says ends a line: here something is missing, as on a full disk. A file that may grow no more
         // (`ulimit -f`) is to be an error, too, not the end of this process.
@@ -130,6 +137,11 @@ fn over(code: i32, log: &Path, before: u64) -> Result<Code, Failure> {
     }
     report::print("everything is done, and woodward has ended\n");
     Ok(Code::Done)
+}
+
+/// Removes the timestamp from a line of the log. It adds nothing to a line that was written a moment ago.
+fn without_timestamp(line: &str) -> &str {
+    line.split_once(' ').filter(|(first, _)| from_rfc3339(first).is_some()).map_or(line, |(_, rest)| rest)
 }
 
 /// The exit code of a child that has ended.

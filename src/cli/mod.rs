@@ -57,6 +57,7 @@ mod top;
 mod trees;
 mod units;
 mod upgrade;
+mod wait;
 #[cfg(feature = "web")]
 mod web;
 mod why;

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use super::act::{ChildRequest, RequestArgs, act};
 use super::selection::Selection;
 
-/// Has services reload by themselves, as their `reload` says
+/// Tell running services to reload their configuration
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]

@@ -5,12 +5,12 @@ use std::process::ExitCode;
 use super::act::{ChildRequest, RequestArgs, act};
 use super::selection::Selection;
 
-/// Does what a crash would do, in order and uncounted
+/// Restart services; does not count toward the restart limit
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
     who: Selection,
-    /// Leave the siblings alone
+    /// Do not restart the siblings that a crash would restart
     #[arg(long)]
     only: bool,
     #[command(flatten)]

@@ -30,7 +30,7 @@ use crate::settings::{self, Flag, Settings};
 pub struct Args {
     #[cfg_attr(feature = "full", command(flatten))]
     pub(super) trees: Trees,
-    /// Listen on this socket
+    /// Listen on this socket [default: $WOODWARD_SOCKET]
     #[cfg_attr(feature = "full", arg(long, value_name = "PATH"))]
     pub(super) socket: Option<PathBuf>,
     /// Keep run state and history in this directory
@@ -43,6 +43,10 @@ pub struct Args {
     #[cfg(feature = "full")]
     #[arg(short, long)]
     pub(super) detach: bool,
+    /// With -d: stop waiting after this time and exit with 75
+    #[cfg(feature = "full")]
+    #[arg(long, value_name = "TIME", requires = "detach", value_parser = crate::diagnostic::quantities::duration)]
+    pub(super) timeout: Option<Duration>,
     #[cfg_attr(feature = "full", command(flatten))]
     pub(super) command: command::Args,
 }
@@ -57,14 +61,14 @@ pub fn run(args: Args) -> ExitCode {
         return command::run(args.command);
     }
     #[cfg(feature = "full")]
-    let detached = args.detach;
+    let (detached, timeout) = (args.detach, super::wait::Timeout { timeout: args.timeout });
     let (config, places) = match prepare(args) {
         Ok(prepared) => prepared,
         Err(failure) => return end(Err(failure)),
     };
     #[cfg(feature = "full")]
     if detached {
-        match super::detach::begin(&places) {
+        match super::detach::begin(&places, &timeout) {
             Ok(None) => {}
             Ok(Some(code)) => return code,
             Err(failure) => return end(Err(failure)),
@@ -75,6 +79,7 @@ pub fn run(args: Args) -> ExitCode {
 }
 
 fn prepare(mut args: Args) -> Result<(woodward_keeper::Config, Places), Failure> {
+    args.socket = args.socket.or_else(socket_from_environment);
     let settings = settings::load(&args.set).map_err(refused)?;
     settings.doubtful.iter().for_each(|doubt| say(format_args!("warning: {doubt}")));
     let settings = settings.settings;
@@ -99,6 +104,18 @@ fn prepare(mut args: Args) -> Result<(woodward_keeper::Config, Places), Failure>
     let daemon = daemon(&args, &places, notify.is_some())?;
     let state = places.run.clone();
     Ok((woodward_keeper::Config { daemon, state, notify, init, members: os::members }, places))
+}
+
+/// Returns the socket in `WOODWARD_SOCKET`, where the other commands will look for the daemon. A service inherits the variable from
+/// the woodward that runs it, so a socket that is already in use is not an error.
+fn socket_from_environment() -> Option<PathBuf> {
+    let socket = PathBuf::from(std::env::var_os("WOODWARD_SOCKET").filter(|value| !value.is_empty())?);
+    if alone_on(&socket).is_err_and(|failure| failure.code == Code::TryAgain) {
+        let socket = socket.display();
+        say(format_args!("warning: ignoring WOODWARD_SOCKET: another woodward is listening on {socket}"));
+        return None;
+    }
+    Some(socket)
 }
 
 /// The name of the first tree, which names the places; of a subtree its path, `acs+logging`: no tree can be called so.

@@ -12,6 +12,7 @@ use super::act::ProgressPrinter;
 use super::run::keeper_of;
 use super::style::Style;
 use super::target::{Target, misread};
+use super::wait::{self, Timeout, Wait};
 use crate::control::client::{Client, Endpoint};
 use crate::control::message::Step;
 use crate::control::resolve::listed;
@@ -41,6 +42,8 @@ pub struct Args {
     #[arg(long)]
     no_wait: bool,
     #[command(flatten)]
+    timeout: Timeout,
+    #[command(flatten)]
     target: Target,
 }
 
@@ -50,6 +53,7 @@ pub fn run(args: Args) -> ExitCode {
 }
 
 fn shut_down(args: &Args) -> Result<(), Failure> {
+    let wait = Wait::start("shut down", &args.timeout);
     let stops_unit = stops_unit();
     let client = match args.target.client() {
         // Somebody has shut woodward down, and its unit goes down for that.
@@ -59,7 +63,7 @@ fn shut_down(args: &Args) -> Result<(), Failure> {
     let mut outcome = Ok(());
     for endpoint in meant(args, &client, stops_unit.as_ref())? {
         // One that refuses keeps no other from its end.
-        outcome = outcome.and(end(&client, endpoint, args.no_wait));
+        outcome = outcome.and(end_watched(&client, endpoint, args.no_wait, Some(&wait)));
     }
     // Of all that there are it has not reached these.
     let missed = client.silent().filter(|_| args.all && stops_unit.is_none());
@@ -123,6 +127,16 @@ fn meant<'c>(
 
 /// Ends one, and waits for it unless `no_wait`.
 pub(super) fn end(client: &Client, endpoint: &Endpoint, no_wait: bool) -> Result<(), Failure> {
+    end_watched(client, endpoint, no_wait, None)
+}
+
+/// Like [`end`], and tells `wait` what the shutdown is waiting for.
+fn end_watched(
+    client: &Client,
+    endpoint: &Endpoint,
+    no_wait: bool,
+    wait: Option<&Wait>,
+) -> Result<(), Failure> {
     let trees = endpoint.daemon.trees.join(", ");
     let daemon = i32::try_from(endpoint.daemon.pid).unwrap_or(0);
     let (keeper, unit) = (keeper_of(daemon), unit_of(daemon));
@@ -130,6 +144,7 @@ pub(super) fn end(client: &Client, endpoint: &Endpoint, no_wait: bool) -> Result
     let mut printer = ProgressPrinter::new("shutdown", &trees, true, Style::here());
     let question = vec![(endpoint, "/v1/shutdown".to_owned())];
     let mut begun = false;
+    wait.inspect(|wait| wait.for_paths(&endpoint.socket, Vec::new()));
     let told = client.stream(&Method::POST, question, |text| {
         begun = true;
         let step: Step = serde_json::from_str(text).map_err(|error| misread(&error))?;
@@ -137,14 +152,15 @@ pub(super) fn end(client: &Client, endpoint: &Endpoint, no_wait: bool) -> Result
             // It has begun; the rest is not waited for.
             return Err(crate::control::message::Problem::new(0, ""));
         }
-        report::print(&printer.step(&step, clock::wall()));
+        wait::print(&printer.step(&step, clock::wall()));
         Ok(())
     });
     if no_wait && begun {
         report::print(&format!("{trees}: shutdown asked for, not waited for\n"));
         return Ok(());
     }
-    report::print(&printer.close());
+    wait::print(&printer.close());
+    wait.inspect(|wait| wait.for_text(format!("woodward to exit (pid {keeper})")));
     // The stream may break off when the daemon ends; before anything was told it is a refusal, but where nothing ran that could be
     // told of.
     if let (Err(problem), false) = (told, begun)
@@ -166,7 +182,9 @@ pub(super) fn end(client: &Client, endpoint: &Endpoint, no_wait: bool) -> Result
         Client::pause(RETRY_DELAY);
     }
     report::print(&format!("{trees}: ended, woodward too\n"));
-    unit.map_or(Ok(()), |(unit, restarts)| follow(&unit, restarts))
+    let Some((unit, restarts)) = unit else { return Ok(()) };
+    wait.inspect(|wait| wait.for_text(format!("systemd to stop {unit}")));
+    follow(&unit, restarts)
 }
 
 /// Whether woodward ends now: after the death of its daemon alone it goes on.

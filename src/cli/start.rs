@@ -6,12 +6,12 @@ use super::act::{ChildRequest, RequestArgs, act};
 use super::selection::Selection;
 use crate::report::Failure;
 
-/// Starts children by hand, uncounted; a parked one begins anew
+/// Start services and wait until they are ready
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
     who: Selection,
-    /// Makes an instance of a template [repeatable]
+    /// Create an instance of a template [repeatable]
     #[arg(long = "arg", value_name = "NAME=VALUE", value_parser = pair)]
     args: Vec<(String, String)>,
     #[command(flatten)]

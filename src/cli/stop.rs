@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use super::act::{ChildRequest, RequestArgs, act};
 use super::selection::Selection;
 
-/// Stops children by hand; they stay down until `start`
+/// Stop services; they stay down until `start`
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]

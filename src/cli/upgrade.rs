@@ -8,6 +8,7 @@ use std::time::Duration;
 use hyper::Method;
 
 use super::target::Target;
+use super::wait::{Timeout, Wait};
 use crate::control::client::{Client, Endpoint, encode};
 use crate::control::message::Daemon;
 use crate::os::clock;
@@ -15,7 +16,7 @@ use crate::report::{Code, Failure, end, print, say};
 
 /// Between two looks at whether the new one answers.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
-/// A daemon that takes longer to come back is given up on.
+/// How long the new daemon may take to answer, unless `--timeout` is given.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Replaces daemon and keeper by another file; services go on
@@ -24,6 +25,8 @@ pub struct Args {
     /// The new program [default: the one this command runs from]
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
+    #[command(flatten)]
+    timeout: Timeout,
     #[command(flatten)]
     target: Target,
 }
@@ -34,6 +37,7 @@ pub fn run(args: Args) -> ExitCode {
 }
 
 fn upgrade(args: &Args) -> Result<Code, Failure> {
+    let wait = Wait::start("upgrade", &args.timeout);
     let cannot = |why: String| Failure::new(Code::Failed, format!("cannot upgrade: {why}"));
     let file = match &args.file {
         Some(file) => std::path::absolute(file),
@@ -50,6 +54,7 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
     };
     for endpoint in client.endpoints() {
         let question = format!("/v1/upgrade?file={}", encode(&file.display().to_string()));
+        wait.for_text(format!("the daemon to try {}", file.display()));
         let asked = client.stream(&Method::POST, vec![(endpoint, question)], |_| Ok(()));
         let lives = || client.get::<Daemon>(endpoint, "/v1").is_ok_and(|d| d.pid == endpoint.daemon.pid);
         if let Err(problem) = asked
@@ -59,7 +64,8 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
             left_out(problem.into());
             continue;
         }
-        let Some(daemon) = successor(&client, endpoint) else {
+        wait.for_text("the new daemon to answer");
+        let Some(daemon) = successor(&client, endpoint, args.timeout.timeout.unwrap_or(TIMEOUT)) else {
             let why = format!("{}: the new daemon does not answer", endpoint.daemon.trees.join(", "));
             left_out(cannot(why).hint("standard error of woodward run says why"));
             continue;
@@ -81,8 +87,8 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
 }
 
 /// The daemon that follows this one.
-fn successor(client: &Client, endpoint: &Endpoint) -> Option<Daemon> {
-    let end = clock::now() + TIMEOUT;
+fn successor(client: &Client, endpoint: &Endpoint, timeout: Duration) -> Option<Daemon> {
+    let end = clock::now() + timeout;
     while clock::now() < end {
         match client.get::<Daemon>(endpoint, "/v1") {
             Ok(daemon) if daemon.pid != endpoint.daemon.pid => return Some(daemon),

@@ -1,8 +1,10 @@
 //! Verbs that change something: the request goes to the engine, its facts go to the asker as they happen, the outcome
 //! comes last. An asker that goes away stops the telling, not the work.
 
+mod promise;
+mod reload;
+
 use std::collections::HashSet;
-use std::iter::successors;
 use std::time::Duration;
 
 use axum::extract::{self, ConnectInfo, Path};
@@ -13,12 +15,14 @@ use tokio::sync::mpsc::Sender;
 use woodward_engine::effect::ErrorKind;
 use woodward_engine::{Reply, Verb};
 
+use self::promise::{Progress, Promise, holder, is_below_any};
 use super::api::DaemonApi;
 use super::follow;
 use super::message::{Problem, Step};
 use super::params::Params;
 use super::server::{Peer, ServerState, one};
 use super::siblings;
+use super::waiting::Rows;
 use crate::diagnostic::quantities::{duration, signal};
 use crate::record::Line;
 use crate::record::fact::FactLine;
@@ -27,8 +31,10 @@ use crate::record::kinds::FactKind;
 use crate::runtime::view::State;
 use crate::runtime::{Closed, InstanceError, ServiceAction, ServiceActionError, Who};
 
-/// Between two looks at those that go along.
-const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// How often the view is checked while the outcome of a request is about to be known.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How often a start is checked for a dependency that will not come up.
+const BLOCKED_INTERVAL: Duration = Duration::from_millis(250);
 /// Whoever does not want to wait hears of a refusal all the same, which comes at once. After this time it is under way.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How many lines of output a failed start comes with.
@@ -136,6 +142,8 @@ impl<H: DaemonApi> Asker<H> {
         };
         let concerned: HashSet<String> =
             [self.path.clone()].into_iter().chain(goes_along.iter().cloned()).collect();
+        let starts = matches!(wish, Wish::Engine(_, Verb::Start | Verb::Restart { .. }));
+        let promise = starts.then(|| Promise::new(verb, &self.path, &goes_along, &self.daemon.view()));
         self.say(&Step::Plan { path: self.path.clone(), goes_along, stays_up }).await;
 
         // Before the request, so that its first fact is not missed.
@@ -148,13 +156,21 @@ impl<H: DaemonApi> Asker<H> {
                 Wish::Instance(args) => {
                     daemon.start_instance(&path, &args, who).await.map_err(Refused::Instance)
                 }
+                Wish::ServiceAction(_, ServiceAction::Reload) => {
+                    let reloaded = reload::reload(&daemon, &path, &who).await;
+                    reloaded.map(|()| Reply::Ok).map_err(Refused::ServiceAction)
+                }
                 Wish::ServiceAction(_, action) => match daemon.act(&path, action, who).await {
                     Ok(()) => Ok(Reply::Ok),
                     Err(error) => Err(Refused::ServiceAction(error)),
                 },
             }
         });
-        let mut told = OutcomeSoFar::default();
+        let mut told = OutcomeSoFar { promise, ..OutcomeSoFar::default() };
+        let mut checks =
+            tokio::time::interval_at(tokio::time::Instant::now() + BLOCKED_INTERVAL, BLOCKED_INTERVAL);
+        checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut blocked = None;
         let under_way = tokio::time::sleep(REFUSAL_TIMEOUT);
         tokio::pin!(request, under_way);
         let reply = loop {
@@ -169,12 +185,31 @@ impl<H: DaemonApi> Asker<H> {
                 },
                 reply = &mut request => break Some(reply),
                 () = &mut under_way, if !wait => break None,
+                _ = checks.tick(), if starts && wait => {
+                    if self.sender.is_closed() {
+                        return;
+                    }
+                    // One check could see the moment between two steps of another request.
+                    let before = blocked.take();
+                    blocked = told.promise.as_ref().and_then(|promise| promise.blocked(&self.daemon.view()));
+                    if blocked.is_some() && blocked == before {
+                        return self.say(&self.outcome(&self.path, blocked, Vec::new())).await;
+                    }
+                }
             }
         };
         let Some(reply) = reply else {
             return self.say(&self.outcome(&self.path, None, Vec::new())).await;
         };
+        let answer = reply.as_ref().ok().and_then(|reply| reply.as_ref().ok());
+        let succeeded = matches!(answer, Some(Reply::Ok | Reply::Ignored));
+        // The supervisor is itself stopping, and takes the child down with it.
+        let stops_with_supervisor = verb == "stop" && answer == Some(&Reply::Error(ErrorKind::Noproc));
+        let generation = self.running_generation();
+        let mut broken = None;
         loop {
+            self.daemon.caught_up().await;
+            let view = self.daemon.view();
             loop {
                 match facts.try_recv() {
                     Ok(fact) => self.tell(&fact, &concerned, &mut told).await,
@@ -183,23 +218,46 @@ impl<H: DaemonApi> Asker<H> {
                     Err(TryRecvError::Empty | TryRecvError::Closed) => break,
                 }
             }
-            if !wait || self.sender.is_closed() || !self.is_on_its_way(&concerned) {
+            if !wait || self.sender.is_closed() {
                 break;
             }
-            // Those that go along are still coming up; the engine's answer was about the one that was asked for.
-            tokio::time::sleep(RETRY_DELAY).await;
+            let progress = match &told.promise {
+                Some(promise) if succeeded => promise.progress(&view),
+                _ if stops_with_supervisor
+                    && generation.is_some()
+                    && self.running_generation() == generation =>
+                {
+                    Progress::Pending
+                }
+                _ => Progress::Kept,
+            };
+            // A failure counts when two checks in a row have seen it.
+            match (progress, broken.take()) {
+                (Progress::Kept, _) => break,
+                (Progress::Pending, _) => {}
+                (Progress::Broken(problem), before) => {
+                    broken = Some(problem);
+                    if before.is_some() {
+                        break;
+                    }
+                }
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         let about = told.instance.as_deref().unwrap_or(&self.path);
         let problem = match reply {
-            Ok(Ok(reply)) => refusal(verb, about, &reply, told.failure.as_deref()),
+            Ok(Ok(_)) if stops_with_supervisor => None,
+            Ok(Ok(_)) if succeeded && verb == "release" => self.still_held(),
+            Ok(Ok(_)) if succeeded => broken,
+            Ok(Ok(reply)) => self.refusal(verb, about, &reply, &told),
             Ok(Err(Refused::ServiceAction(
                 error @ (ServiceActionError::NoReload(_) | ServiceActionError::NoWorker(_)),
             ))) => {
                 let hint = match &error {
                     ServiceActionError::NoReload(_) => {
-                        "reload = { signal = \"SIGHUP\" } in the tree file says how"
+                        "reload = { signal = \"SIGHUP\" } in the tree file tells woodward how to reload a service"
                     }
-                    _ => "woodward status shows what is below it",
+                    _ => "name one of the services that woodward status lists below it",
                 };
                 Some(Problem::new(64, error.to_string()).hint(hint))
             }
@@ -223,12 +281,43 @@ impl<H: DaemonApi> Asker<H> {
         self.say(&self.outcome(about, problem, lines)).await;
     }
 
-    /// Whether any of these is just being stopped or started.
-    fn is_on_its_way(&self, concerned: &HashSet<String>) -> bool {
-        concerned.len() > 1
-            && self.daemon.view().rows().any(|row| {
-                matches!(row.state, State::Starting | State::Stopping) && concerned.contains(&row.path)
-            })
+    /// Returns the generation of the requested child while it is running.
+    fn running_generation(&self) -> Option<u64> {
+        let view = self.daemon.view();
+        let row = view.row(&self.path)?;
+        matches!(row.state, State::Starting | State::Up | State::Stopping).then_some(row.generation)
+    }
+
+    /// Returns an error if a hold further up keeps restarts suspended after a release.
+    fn still_held(&self) -> Option<Problem> {
+        let view = self.daemon.view();
+        let held = &holder(parent(&self.path)?, &Rows::new(view.rows()))?.path;
+        let problem = Problem::new(1, format!("cannot release {}: {held} is still held", self.path));
+        Some(problem.hint(format!("woodward release {held}")))
+    }
+
+    /// Explains an error from the engine.
+    fn refusal(&self, verb: &str, path: &str, reply: &Reply, told: &OutcomeSoFar) -> Option<Problem> {
+        let Reply::Error(kind) = reply else { return None };
+        let view = self.daemon.view();
+        let rows = Rows::new(view.rows());
+        let (why, hint) = match kind {
+            ErrorKind::StartFailed => {
+                let why = told.failure.as_deref().or_else(|| rows.get(path)?.reason.as_deref());
+                (why.unwrap_or(kind.clause()).to_owned(), Some(format!("woodward why {path}")))
+            }
+            ErrorKind::Held => {
+                if let Some(problem) = told.promise.as_ref().and_then(|promise| promise.refusal(&view)) {
+                    return Some(problem);
+                }
+                let held = holder(path, &rows).map_or(path, |row| &row.path);
+                let name = if held == path { "it" } else { held };
+                (format!("{name} is held"), Some(format!("woodward release {held}")))
+            }
+            ErrorKind::Noproc if !path.contains('/') => ("the tree is not running".to_owned(), None),
+            _ => (kind.clause().to_owned(), hint(*kind, path, &rows)),
+        };
+        Some(Problem { hint, ..Problem::new(1, format!("cannot {verb} {path}: {why}")) })
     }
 
     /// What this generation said last. The next one may be talking already.
@@ -260,12 +349,14 @@ impl<H: DaemonApi> Asker<H> {
 
 /// Whether it is of one of these or below: of ten thousand facts about ten thousand siblings each is looked up once.
 fn is_about(fact: &FactLine, concerned: &HashSet<String>) -> bool {
-    successors(Some(fact.path.as_str()), |path| parent(path)).any(|path| concerned.contains(path))
+    is_below_any(&fact.path, concerned)
 }
 
 /// What the facts told so far mean for the outcome.
 #[derive(Default)]
 struct OutcomeSoFar {
+    /// What a start or restart still has to achieve.
+    promise: Option<Promise>,
     /// Path of the new instance.
     instance: Option<String>,
     /// Who failed to start last, and which generation of it.
@@ -277,8 +368,15 @@ struct OutcomeSoFar {
 impl OutcomeSoFar {
     fn note(&mut self, fact: &FactLine) {
         match fact.kind() {
-            FactKind::Starting if self.instance.is_none() && fact.path.contains('#') => {
+            FactKind::Starting
+                if self.promise.is_none() && self.instance.is_none() && fact.path.contains('#') =>
+            {
                 self.instance = Some(fact.path.clone());
+            }
+            FactKind::Ready => {
+                if let Some(promise) = &mut self.promise {
+                    promise.became_ready.insert(fact.path.clone());
+                }
             }
             FactKind::StartFailed => {
                 self.failed = Some((fact.path.clone(), fact.generation));
@@ -289,27 +387,21 @@ impl OutcomeSoFar {
     }
 }
 
-/// Why the engine did not do it; `None`: it did.
-fn refusal(verb: &str, path: &str, reply: &Reply, failure: Option<&str>) -> Option<Problem> {
-    let Reply::Error(kind) = reply else { return None };
-    let why = match (kind, failure) {
-        (ErrorKind::StartFailed, Some(why)) => why,
-        (ErrorKind::Noproc, _) if !path.contains('/') => "the tree is not running",
-        _ => kind.clause(),
-    };
-    let hint = match kind {
-        ErrorKind::StartFailed | ErrorKind::Overtaken => Some(format!("woodward why {path}")),
+/// Returns the command that helps after an error from the engine.
+fn hint(kind: ErrorKind, path: &str, rows: &Rows<'_>) -> Option<String> {
+    match kind {
+        ErrorKind::Overtaken => Some(format!("woodward why {path}")),
         ErrorKind::Noproc => {
-            path.rsplit_once('/').map(|(above, _)| format!("woodward start {above}, or woodward why {above}"))
+            // Only the topmost supervisor that is down can be started.
+            let is_down = |path: &&str| {
+                rows.get(path).is_some_and(|row| !matches!(row.state, State::Up | State::Starting))
+            };
+            let down = std::iter::successors(parent(path), |path| parent(path)).take_while(is_down);
+            let above = down.last().or(parent(path))?;
+            Some(format!("woodward start {above}, or woodward why {above}"))
         }
         ErrorKind::Restarting => Some(format!("woodward status {path}")),
         ErrorKind::SimpleOneForOne => Some(format!("woodward start {path} --arg NAME=VALUE")),
-        ErrorKind::Held => Some(format!("woodward release {path}")),
         _ => None,
-    };
-    let problem = Problem::new(1, format!("cannot {verb} {path}: {why}"));
-    Some(match hint {
-        Some(hint) => problem.hint(hint),
-        None => problem,
-    })
+    }
 }

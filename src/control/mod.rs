@@ -66,6 +66,8 @@ mod upgrade;
 mod uptime;
 #[cfg(feature = "full")]
 pub mod usage;
+#[cfg(feature = "full")]
+pub(crate) mod waiting;
 
 /// Its name in version 0.1.
 #[cfg(feature = "full")]

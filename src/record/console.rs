@@ -11,6 +11,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use super::Line;
 use super::device::Work;
 use super::fact::FactLine;
+use super::format::rfc3339;
 use super::stream::Batch;
 use crate::settings::Format;
 
@@ -79,13 +80,19 @@ impl Console {
         self.terminal
     }
 
+    /// Returns the prefix of a text line. The log file of `run -d` gets timestamps, because nothing else adds them there.
+    fn timestamp(&self, at: u64) -> String {
+        if self.log.is_some() && self.format == Format::Text { rfc3339(at) + " " } else { String::new() }
+    }
+
     fn lines(&self, batch: &Batch) -> Vec<u8> {
         let path = &*batch.source.path;
         let mut text = Vec::with_capacity(batch.bytes.len() + batch.lines as usize * (path.len() + 16));
+        let time = self.timestamp(batch.at);
         batch.each(|seq, line| match self.format {
             Format::Text => {
                 let (on, off) = if self.colour { ("\x1b[36m", "\x1b[0m") } else { ("", "") };
-                text.extend_from_slice(format!("{on}{path}{off}: ").as_bytes());
+                text.extend_from_slice(format!("{time}{on}{path}{off}: ").as_bytes());
                 text.extend_from_slice(line);
                 text.push(b'\n');
             }
@@ -105,8 +112,9 @@ impl Console {
             Format::Text => {
                 let (on, off) = if self.colour { ("\x1b[1m", "\x1b[0m") } else { ("", "") };
                 let space = if line.path.is_empty() { "" } else { " " };
+                let time = self.timestamp(line.at);
                 text.extend_from_slice(
-                    format!("{on}woodward:{off} {}{space}{}\n", line.path, line.text).as_bytes(),
+                    format!("{time}{on}woodward:{off} {}{space}{}\n", line.path, line.text).as_bytes(),
                 );
             }
             Format::Json => json(&mut text, line),
@@ -129,7 +137,7 @@ impl Work for Console {
                 let shown = lines.iter().filter(|line| shows(line));
                 (Out::Error, shown.flat_map(|line| self.fact(line)).collect())
             }
-            Job::Own(text) => (Out::Error, text.into_bytes()),
+            Job::Own(text) => (Out::Error, (self.timestamp(crate::os::clock::wall()) + &text).into_bytes()),
         };
         match out {
             Out::Output => write_all(&std::io::stdout(), &text),

@@ -3,6 +3,7 @@
 mod acting;
 mod asking;
 mod first_day;
+mod guarantees;
 mod refusing;
 
 use std::process::Output;

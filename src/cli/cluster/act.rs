@@ -8,6 +8,7 @@ use std::time::Duration;
 use woodward_engine::Time;
 
 use super::super::target::Target;
+use super::super::wait::{self as waiting, Timeout, Wait};
 use super::{Member, as_json};
 use crate::control::client::Client;
 use crate::control::cluster::sheet::{Part, Sheet};
@@ -49,9 +50,16 @@ pub struct WaitArgs {
     /// Do not wait until it is done
     #[arg(long)]
     no_wait: bool,
-    /// Wait so long for it
-    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = quantities::duration)]
-    within: Duration,
+    /// Stop waiting after this time and exit with 75
+    #[arg(long = "within", visible_alias = "timeout", value_name = "TIME", default_value = "5m", value_parser = quantities::duration)]
+    timeout: Duration,
+}
+
+impl WaitArgs {
+    /// Starts the messages about waiting. The command reports its own timeout, unless a daemon or Pacemaker blocks it.
+    fn watch(&self, action: &str) -> Wait {
+        Wait::start(action, &Timeout { timeout: Some(self.timeout + PROPAGATION_TIME) })
+    }
 }
 
 /// Moves a group to another node
@@ -134,6 +142,7 @@ pub struct ConfirmArgs {
 
 /// Moves a group.
 pub fn shift(args: &MoveArgs) -> Result<Code, Failure> {
+    let watch = args.wait.watch(&format!("move {}", args.group));
     let mut member = Member::find(&args.request.output.target)?;
     let group = member.group(&args.group)?;
     let node = args.node.as_deref().map(|node| member.node(node)).transpose()?;
@@ -145,9 +154,10 @@ pub fn shift(args: &MoveArgs) -> Result<Code, Failure> {
     let mut progress = Progress::new(args.request.output.json);
     // What was written is seen a moment later; a wish that was seen and is gone was met, or could not be.
     let (asked, mut wished) = (clock::now(), false);
-    let after = wait(&mut member, args.wait.within, |sheet| {
+    let after = wait(&mut member, args.wait.timeout, |sheet| {
         let part = sheet.group(&group)?;
         progress.look(part);
+        watch.for_text(awaited(part));
         let moved = part.epoch > before.epoch && is_settled(part);
         wished |= part.wish.is_some();
         let gone = part.wish.is_none() && (wished || clock::now() > asked + PROPAGATION_TIME);
@@ -156,7 +166,7 @@ pub fn shift(args: &MoveArgs) -> Result<Code, Failure> {
         (moved || given_up).then(|| part.clone())
     })?;
     progress.close();
-    let Some(part) = after else { return late(&group, "move", args.wait.within) };
+    let Some(part) = after else { return late(&group, "move", args.wait.timeout) };
     if part.epoch == before.epoch {
         let on = part.node.unwrap_or_default();
         let message = format!("cannot move {group}: it stays on {on}");
@@ -178,6 +188,7 @@ pub fn shift(args: &MoveArgs) -> Result<Code, Failure> {
 
 /// Drains a node.
 pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
+    let watch = args.wait.watch(&format!("drain {}", args.node));
     let mut member = Member::find(&args.request.output.target)?;
     let node = member.node(&args.node)?;
     let moved: Vec<String> = member.sheet.node(&node).map(|node| node.groups.clone()).unwrap_or_default();
@@ -187,16 +198,19 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
     }
     let mut progresses: BTreeMap<String, Progress> = BTreeMap::new();
     let quiet = args.request.output.json;
-    let done = wait(&mut member, args.wait.within, |sheet| {
+    let done = wait(&mut member, args.wait.timeout, |sheet| {
         let mut all = sheet.node(&node)?.drained.is_some();
         for name in &moved {
             let part = sheet.group(name)?;
             progresses.entry(name.clone()).or_insert_with(|| Progress::new(quiet).of_several()).look(part);
-            all &= part.node.as_deref() != Some(&node) && is_settled(part);
+            if part.node.as_deref() == Some(&node) || !is_settled(part) {
+                all = false;
+                watch.for_text(awaited(part));
+            }
         }
         all.then(|| sheet.clone())
     })?;
-    let Some(sheet) = done else { return late(&node, "drain", args.wait.within) };
+    let Some(sheet) = done else { return late(&node, "drain", args.wait.timeout) };
     let down: Vec<&str> = moved
         .iter()
         .filter_map(|name| sheet.group(name))
@@ -245,6 +259,7 @@ pub fn forgive(args: &ForgiveArgs) -> Result<Code, Failure> {
 
 /// Lets a group run again.
 pub fn start(args: &StartArgs) -> Result<Code, Failure> {
+    let watch = args.wait.watch(&format!("start {}", args.group));
     let mut member = Member::find(&args.output.target)?;
     let group = member.group(&args.group)?;
     let before = member.sheet.group(&group).map_or(0, |part| part.epoch);
@@ -253,17 +268,21 @@ pub fn start(args: &StartArgs) -> Result<Code, Failure> {
         return end(&mut member, &args.output, &format!("{group}: start asked for, not waited for"));
     }
     let mut progress = Progress::new(args.output.json);
-    let part = wait(&mut member, args.wait.within, |sheet| {
+    let asked = clock::now();
+    let part = wait(&mut member, args.wait.timeout, |sheet| {
         let part = sheet.group(&group)?;
         progress.look(part);
+        watch.for_text(awaited(part));
         // First nobody has it, at a revision of its own: that is not the end of it.
         let up = part.phase.as_deref() == Some("active");
         let broken = part.node.is_none() && part.why.starts_with("no node is able");
-        (part.epoch > before && (up || broken)).then(|| part.clone())
+        // A group that was already running keeps its epoch.
+        let unchanged = up && clock::now() > asked + PROPAGATION_TIME;
+        (part.epoch > before && (up || broken) || unchanged).then(|| part.clone())
     })?;
     progress.close();
     match part {
-        None => late(&group, "start", args.wait.within),
+        None => late(&group, "start", args.wait.timeout),
         Some(Part { node: Some(node), epoch, .. }) => {
             end(&mut member, &args.output, &format!("{group} is on {node}, epoch {epoch}"))
         }
@@ -284,6 +303,16 @@ pub fn confirm(args: &ConfirmArgs) -> Result<Code, Failure> {
     let node = member.node(node)?;
     ask(&member, "confirm", &[("node", Some(&node))], &None)?;
     end(&mut member, &args.output, &format!("{node} is taken to be off: its groups may be taken over"))
+}
+
+/// Describes the next step of a group, to follow the words "waiting for".
+fn awaited(part: &Part) -> String {
+    let group = &part.group;
+    match (&part.node, part.phase.as_deref()) {
+        (Some(node), Some("active" | "stopping")) => format!("{group} to stop on {node}"),
+        (Some(node), _) => format!("{group} to start on {node}"),
+        (None, _) => format!("a node to take {group}: {}", part.why),
+    }
 }
 
 /// Neither on its way anywhere nor wanted elsewhere.
@@ -384,7 +413,7 @@ impl Progress {
         let begins = self.told.is_empty() || self.several;
         let front = if begins { format!("{}  ", part.group) } else { ", ".to_owned() };
         if !self.quiet {
-            report::print(&format!("{front}{step}{}", if self.several { "\n" } else { "" }));
+            waiting::print(&format!("{front}{step}{}", if self.several { "\n" } else { "" }));
         }
         self.told.push(step);
     }
@@ -392,7 +421,7 @@ impl Progress {
     /// Ends the line.
     fn close(&mut self) {
         if !self.told.is_empty() && !self.quiet && !self.several {
-            report::print("\n");
+            waiting::print("\n");
         }
     }
 }

@@ -20,6 +20,17 @@ use crate::record::format;
 /// because of it. Engines kill what has not stopped by then.
 const BY_SIGNAL: Duration = Duration::from_secs(60);
 
+/// The reason for which a service that is still starting is not reloaded.
+const NOT_READY: &str = "it is not ready yet";
+
+impl ServiceActionError {
+    /// Returns whether a reload was refused because the service is still starting.
+    #[cfg(feature = "full")]
+    pub(crate) fn is_not_ready(&self) -> bool {
+        matches!(self, ServiceActionError::Failed { why, .. } if why == NOT_READY)
+    }
+}
+
 impl Kernel {
     /// A signal that an init was sent.
     pub(super) fn pass_on(
@@ -82,7 +93,14 @@ impl Kernel {
         if action == ServiceAction::Reload && reload.is_none() {
             return Err((ServiceActionError::NoReload(owned()), answer));
         }
-        let runs = matches!(row.state, State::Up | State::Starting | State::Stopping);
+        if action == ServiceAction::Reload && row.state == State::Starting {
+            // It may not have installed its signal handler yet, and the signal would kill it.
+            return Err((ServiceActionError::Failed { path: owned(), why: NOT_READY.to_owned() }, answer));
+        }
+        let runs = match action {
+            ServiceAction::Reload => row.state == State::Up,
+            ServiceAction::Signal(_) => matches!(row.state, State::Up | State::Starting | State::Stopping),
+        };
         let live = self.live.get(&row.generation).filter(|live| runs && live.worker.is_launched());
         let Some(live) = live else {
             return Err((ServiceActionError::NotRunning { verb, path: owned() }, answer));

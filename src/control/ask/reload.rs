@@ -1,0 +1,51 @@
+//! Reloads a service, or every running service below a supervisor.
+
+use super::super::api::DaemonApi;
+use super::POLL_INTERVAL;
+use crate::record::format::is_within;
+use crate::runtime::view::{Kind, State};
+use crate::runtime::{ServiceAction, ServiceActionError, Who};
+
+/// Reloads the services at and below `path` in start order. It stops at the first failure, so that a broken configuration does not
+/// reach the remaining services.
+pub(super) async fn reload<H: DaemonApi>(
+    daemon: &H,
+    path: &str,
+    who: &Who,
+) -> Result<(), ServiceActionError> {
+    let view = daemon.view();
+    if view.row(path).is_none_or(|row| row.kind != Kind::Supervisor) {
+        return reload_when_ready(daemon, path, who).await;
+    }
+    let mut outcome = Err(ServiceActionError::NoReload(path.to_owned()));
+    for row in view.rows().filter(|row| row.kind != Kind::Supervisor && is_within(&row.path, path)) {
+        match reload_when_ready(daemon, &row.path, who).await {
+            Ok(()) => outcome = Ok(()),
+            Err(ServiceActionError::NoReload(_) | ServiceActionError::NoWorker(_)) => {}
+            // A service that is not running reads its configuration when it starts.
+            Err(error @ ServiceActionError::NotRunning { .. }) => outcome = outcome.or(Err(error)),
+            Err(error) => return Err(error),
+        }
+    }
+    outcome
+}
+
+/// Reloads one service. The dispatcher refuses a service that is still starting, so this retries until the start is over.
+async fn reload_when_ready<H: DaemonApi>(
+    daemon: &H,
+    path: &str,
+    who: &Who,
+) -> Result<(), ServiceActionError> {
+    let starting =
+        || daemon.view().row(path).filter(|row| row.state == State::Starting).map(|row| row.generation);
+    daemon.caught_up().await;
+    let generation = starting();
+    let outcome = daemon.act(path, ServiceAction::Reload, who.clone()).await;
+    if generation.is_none() || !outcome.as_ref().is_err_and(ServiceActionError::is_not_ready) {
+        return outcome;
+    }
+    while starting() == generation {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    daemon.act(path, ServiceAction::Reload, who.clone()).await
+}
