@@ -4,3 +4,7 @@
 #[rustfmt::skip]
 #[path = "2723e97/library.rs"]
 mod of_2723e97;
+
+#[rustfmt::skip]
+#[path = "d996489/library.rs"]
+mod of_d996489;

@@ -6,9 +6,14 @@
 #[rustfmt::skip]
 #[path = "2723e97/embed.rs"]
 mod embed_of_2723e97;
+#[rustfmt::skip]
+#[path = "d996489/embed.rs"]
+mod embed_of_d996489;
 mod offered;
+mod python;
 mod register;
 mod stored;
+mod web;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -28,6 +33,14 @@ fn releases() -> Vec<PathBuf> {
     folders.retain(|path| path.is_dir());
     folders.sort();
     assert!(!folders.is_empty(), "no release in tests/released");
+    folders
+}
+
+/// Returns the folders of the releases that have `file`. Releases older than a feature have no file for it.
+fn releases_with(file: &str) -> Vec<PathBuf> {
+    let folders: Vec<PathBuf> =
+        releases().into_iter().filter(|release| release.join(file).exists()).collect();
+    assert!(!folders.is_empty(), "no release has {file}");
     folders
 }
 

@@ -64,7 +64,7 @@ impl Console {
     }
 
     /// What proves oneself by the printed link.
-    fn key(&self) -> String {
+    pub fn key(&self) -> String {
         format!("Authorization: Bearer {}", self.link.rsplit('=').next().expect("a key"))
     }
 
@@ -150,7 +150,7 @@ pub fn accounts(bed: &Bed) -> String {
     file
 }
 
-fn basic(name: &str) -> String {
+pub fn basic(name: &str) -> String {
     // ana:ana, vic:vic
     let known = [("ana", "YW5hOmFuYQ=="), ("vic", "dmljOnZpYw=="), ("wrong", "YW5hOnZpYw==")];
     let (_, both) = known.iter().find(|(known, _)| *known == name).expect("it is known");
