@@ -1,31 +1,44 @@
-# What there is to run. Debian or Ubuntu with Rust is enough; what else is needed is installed with apt.
+# `make help` lists the targets. Those that need other software install it with apt; see examples/packages.
 
-.PHONY: help build install uninstall library install-library packages small small-check static demo failover-demo chaos failover-proof sites test lint needs programs bench bench-parts units units-newer units-packages units-proof clean
+.PHONY: help build debug install uninstall library install-library packages small small-check static demo failover-demo chaos failover-proof operator-proof sites check test lint lint-rust needs programs bench bench-parts units units-newer units-packages units-proof clean
 
 help:
-	@echo "make build   the program: target/release/woodward"
-	@echo "make install the same, its units and the journal's catalog below PREFIX=/usr/local (DESTDIR=); make uninstall"
-	@echo "make library  libwoodward, a tree inside programs in C and C++; make install-library"
-	@echo "make packages  a .deb and an .rpm with all of that, completions and manual pages"
-	@echo "make small   the init for containers, static: target/small/woodward"
-	@echo "make static  the whole program, static, for hosts with an older C library: target/static/woodward"
-	@echo "make demo    fourteen real services, three killed, why each came back"
-	@echo "make chaos   the same services, ten minutes of faults (SEED=1 FOR=10m)"
-	@echo "make failover-demo   three machines, etcd, and what happens when one dies, freezes or gives up (root)"
-	@echo "make failover-proof  random faults on three machines, nobody ever twice at work (SEED=1 FOR=1h; root)"
-	@echo "make sites   the sites of docs/reference/example-sites.md at their own size, with figures (root, half an hour)"
-	@echo "make units   units/generated anew, from the trees in supervisors"
-	@echo "make units-proof  random trees under woodward and as units, compared (SEED=1 TREES=1000; root)"
-	@echo "make units-packages  services of fifty packages of Debian, imported and compared (root, network)"
-	@echo "make units-newer  the same units before a newer systemd (root, network)"
-	@echo "make test    everything that must pass"
-	@echo "make lint    the linters of that alone"
-	@echo "make bench   the figures of docs/reference/benchmarks.md in twenty minutes (root, a quiet machine)"
-	@echo "make bench-parts  those of single parts: decisions, starts, log lines, rendering"
-	@echo "make clean   removes what was built"
+	@echo "Build and install"
+	@echo "  make build           build target/release/woodward"
+	@echo "  make debug           build target/debug/woodward, which compiles much faster"
+	@echo "  make install         install the program, its units and the journal catalog (PREFIX=/usr/local, DESTDIR=)"
+	@echo "  make uninstall       remove them"
+	@echo "  make library         build libwoodward for C and C++; make install-library installs it"
+	@echo "  make packages        build a .deb and an .rpm, with completions and manual pages"
+	@echo "  make small           build the static init for containers, target/small/woodward"
+	@echo "  make static          build the whole program statically, target/static/woodward"
+	@echo "Try it (these install Debian packages)"
+	@echo "  make demo            run 14 real services, kill three, and explain each restart"
+	@echo "  make chaos           inject faults into the same services (SEED=1 FOR=10m)"
+	@echo "  make failover-demo   fail a tree over between three hosts with etcd (root)"
+	@echo "Test"
+	@echo "  make check           the quick tests; needs no root and installs nothing"
+	@echo "  make test            all tests; needs root and installs about 1 GB of packages"
+	@echo "  make lint            all linters"
+	@echo "  make units           regenerate units/generated from the trees in supervisors"
+	@echo "Long runs"
+	@echo "  make operator-proof  random commands and crashes on random trees (SEED=1 COUNT=2000)"
+	@echo "  make failover-proof  random faults on three hosts, checked for split brain (SEED=1 FOR=1h; root)"
+	@echo "  make sites           the example sites at full size, with measurements (root, 30 minutes)"
+	@echo "  make units-proof     compare random trees under woodward and as units (SEED=1 TREES=1000; root)"
+	@echo "  make units-packages  import and compare the services of 50 Debian packages (root, network)"
+	@echo "  make units-newer     verify the generated units with a newer systemd (root, network)"
+	@echo "  make bench           the benchmarks (root, 20 minutes, an idle machine)"
+	@echo "  make bench-parts     micro-benchmarks of decisions, starts, log lines and rendering"
+	@echo "make clean             remove everything that was built"
 
 build:
 	cargo build --release
+
+# The demos and the everyday tests use this build. It has no link-time optimization, and `make check` shares its artifacts.
+debug:
+	cargo build
+DEBUG = WOODWARD=$(CURDIR)/target/debug/woodward
 
 # As root only what was built before is copied: `make build && sudo make install`. Both places of units and catalogs,
 # below /usr and below /usr/local, are read by systemd.
@@ -93,9 +106,10 @@ small-check: small
 	PROGRAM_UNDER_TEST=$(CURDIR)/target/small/woodward \
 		cargo test --package woodward --test main init:: -- --test-threads=$(TEST_THREADS)
 
-demo: build
+demo:
 	examples/mini-acs/install
-	examples/mini-acs/demo
+	$(MAKE) debug
+	$(DEBUG) examples/mini-acs/demo
 
 failover-demo: build
 	examples/failover/install
@@ -116,33 +130,35 @@ sites: build
 	examples/storage/install
 	tests/beds/cluster/install
 	SITES=1 PROGRAM_UNDER_TEST=$(CURDIR)/target/release/woodward cargo test --package woodward --test main -- \
-		sites:: brings_it_up_on_another cluster::alerts cluster::array cluster::storage --nocapture --test-threads=1
+		sites::examples:: brings_it_up_on_another cluster::alerts cluster::array cluster::storage --nocapture --test-threads=1
 
 chaos: build
 	examples/mini-acs/install
 	examples/mini-acs/chaos
 
-lint:
+lint-rust:
 	cargo fmt --all --check
 	cargo clippy --workspace --all-targets -- -D warnings
+
+lint: lint-rust
 	cargo package --quiet --workspace --no-verify --allow-dirty
 	tests/lint/run
 
-# What tests need of the distribution, one installer after the other: packages have one lock.
 needs:
-	tests/lint/run --install
-	tests/beds/systemd/install
-	tests/beds/vm/install
-	tests/beds/container/install
-	tests/beds/web/install
-	tests/beds/cluster/install pacemaker
-	examples/mini-acs/install
-	examples/integral/install
-	examples/analysis/install
-	examples/grid/install
-	examples/storage/install
-	tests/clients/install
-	examples/packages tmux rpm lintian rpmlint mmdebstrap
+	tests/needs
+
+# The quick loop. It leaves out tests that need root or other software, and the slowest of the rest. `make test` runs them all.
+QUICK = cli:: config:: supervision:: recovery:: tidy::
+NOT_QUICK = _as_root supervision::chaos:: supervision::many:: recovery::kills:: keeper_death::killed_at upgrade::replaced \
+	no_input_panics hundreds_of_containers a_thousand_children
+check: lint-rust
+	cargo test --quiet --package woodward-engine --test rules --test oracle
+	cargo test --quiet --lib -- --test-threads=$(TEST_THREADS) --skip _as_root
+	cargo test --quiet --test main -- --test-threads=8 $(QUICK) $(NOT_QUICK:%=--skip %)
+
+COUNT ?= 2000
+operator-proof: build
+	tests/operator/run target/release/woodward --seed $(SEED) --count $(COUNT)
 
 programs: lint
 	cargo test --package woodward-engine --package woodward-keeper --no-run
@@ -153,7 +169,8 @@ programs: lint
 # the program that is installed. What measures itself against a clock, or kills a thousand times, comes after the others; the
 # comparison of two cluster engines, which fills the machine, comes last and alone.
 TEST_THREADS ?= 6
-LATER = cluster:: kills:: nodes:: sites:: keeper_death::killed_at upgrade::replaced
+LATER = cluster::alerts:: cluster::array:: cluster::container:: cluster::proof:: cluster::storage:: cluster::nodes:: cluster::engines:: \
+	sites::examples:: kills:: keeper_death::killed_at upgrade::replaced
 ALONE = cluster::engines
 test: needs
 	$(MAKE) --jobs=3 --output-sync=target build small programs

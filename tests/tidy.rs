@@ -1,6 +1,7 @@
 //! The walls of the house, checked on its text: what the compiler and clippy cannot see. Each test is named for the
 //! invariant of docs/internals/invariants.md that it guards.
 
+use std::collections::HashSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -239,6 +240,8 @@ fn invariants_name_tests_that_exist() {
         .filter(|w| w.contains('_') && !w.contains(['/', '.', ':', '(']))
         .collect();
     assert!(named.len() > 10, "the invariants name only {} tests", named.len());
-    let missing: Vec<&str> = named.into_iter().filter(|test| !all.contains(&format!("fn {test}("))).collect();
+    let functions: HashSet<&str> =
+        all.split("fn ").filter_map(|rest| Some(rest.split_once('(')?.0)).collect();
+    let missing: Vec<&str> = named.into_iter().filter(|test| !functions.contains(test)).collect();
     assert_eq!(missing, [] as [&str; 0], "tests that the page names and nobody wrote");
 }

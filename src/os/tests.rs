@@ -286,26 +286,6 @@ async fn environment_and_identity_are_as_asked() {
 }
 
 #[tokio::test]
-async fn a_child_runs_as_its_user_with_its_groups() {
-    if !nix::unistd::Uid::effective().is_root() {
-        // Only root can become somebody else; what others may do is the step's own error.
-        return;
-    }
-    let bed = bed().await;
-    let output = bed
-        .output("id -u; id -g; id -G", |launch| {
-            let identity = &mut Arc::make_mut(&mut launch.program).identity;
-            identity.user = Some("nobody".to_owned());
-            identity.group = Some("daemon".to_owned());
-            identity.supplementary_groups = vec!["4711".to_owned()];
-        })
-        .await;
-    let mut lines = output.lines();
-    assert_eq!((lines.next(), lines.next()), (Some("65534"), Some("1")));
-    assert!(lines.next().is_some_and(|groups| groups.split(' ').any(|g| g == "4711")));
-}
-
-#[tokio::test]
 async fn leftovers_of_a_dead_child_are_killed_before_it_counts_as_empty() {
     let bed = bed().await;
     let (reader, writer) = nix::unistd::pipe().expect("a pipe");

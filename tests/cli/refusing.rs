@@ -1,11 +1,7 @@
 //! What is refused, with which exit code, and what is said.
 
-use std::fs;
-use std::os::unix::fs::PermissionsExt;
-use std::process::Command;
-
-use super::{TREE, check};
-use crate::support::bed::{Bed, program};
+use super::check;
+use crate::support::bed::Bed;
 
 #[test]
 fn a_path_that_fits_several_is_listed_and_nothing_is_done() {
@@ -47,36 +43,4 @@ fn completions_know_the_verbs() {
     for shell in ["bash", "zsh", "fish"] {
         check(&bed, &["completions", shell], 0, &["is-up", "simulate"]);
     }
-}
-
-#[test]
-fn the_socket_is_its_owners_and_strangers_are_refused() {
-    let bed = Bed::up(TREE);
-    let mode = |path| fs::metadata(path).expect("it is there").permissions().mode() & 0o777;
-    assert_eq!(mode(bed.socket()), 0o600);
-    if !nix::unistd::geteuid().is_root() {
-        // Only root can become somebody else to try it.
-        return bed.stop();
-    }
-    let open = |path, mode| {
-        fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("the owner may do that");
-    };
-    open(bed.path(), 0o755);
-    // The program itself may be where a stranger cannot go.
-    let copy = bed.path().join("woodward");
-    // Written by this process it could still be open in a child that another test has just forked, and not be executed.
-    assert!(Command::new("cp").arg(program()).arg(&copy).status().is_ok_and(|status| status.success()));
-    let stranger = || {
-        let mut command = Command::new("setpriv");
-        command.args(["--reuid=65534", "--regid=65534", "--clear-groups"]).arg(&copy);
-        let out = command.arg("status").arg("--socket").arg(bed.socket()).output().expect("setpriv is there");
-        (out.status.code(), String::from_utf8_lossy(&out.stderr).into_owned())
-    };
-    let (code, text) = stranger();
-    assert!(code == Some(77) && text.contains("it is another user's"), "{code:?} {text}");
-    // The daemon does not rely on the mode alone.
-    open(&bed.socket(), 0o666);
-    let (code, text) = stranger();
-    assert!(code == Some(77) && text.contains("belongs to another user"), "{code:?} {text}");
-    bed.stop();
 }

@@ -254,7 +254,7 @@ fn whose_word_it_is_and_which_nodes_differ_is_in_the_status() {
     night.nodes[one].wait("its right to last", |bed| sheet(bed)["term"]["left"].as_u64() > Some(60_000));
     night.etcd.kill(0);
     // Longer than it lasts as a rule.
-    std::thread::sleep(std::time::Duration::from_secs(11));
+    crate::support::wait::outlast_lease(&patient());
     assert_eq!(night.nodes[one].pid("acs/a"), process);
     night.nodes[one].wait("the silence of the store to be noticed", |bed| {
         let events = bed.ask(&["events"]);

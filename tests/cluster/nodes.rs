@@ -318,7 +318,7 @@ fn a_daemon_that_is_killed_is_followed_by_one_that_goes_on_with_the_same_process
         .wait("the same processes", |bed| ["g/a", "g/b"].iter().all(|path| pid(bed, path).is_some()));
     assert_eq!(pids(&nodes.nodes[0]), before);
     // It beats again: else its right to run would be over by now.
-    std::thread::sleep(std::time::Duration::from_secs(17));
+    crate::support::wait::outlast_lease(GROUP);
     assert_eq!(pids(&nodes.nodes[0]), before);
     nodes.wait_for_words(&["n0"]);
     assert!(facts(&nodes.nodes[1], "node_dead").is_empty());

@@ -265,8 +265,12 @@ fn what_has_ended_is_told_with_its_reason_however_long_its_host_takes_to_say_it(
             .expect("they are there");
     };
     let starting = act("start").spawn().expect("it starts");
-    // Without its host it would give up after five seconds.
-    end(&|| std::thread::sleep(Duration::from_secs(7)));
+    // The pause must outlast the time after which the agent gives up on an absent daemon.
+    let source = include_str!("../../src/cli/ocf.rs");
+    let (_, rest) =
+        source.split_once("MAX_DAEMON_ABSENCE: Duration = Duration::from_secs(").expect("the limit");
+    let seconds: u64 = rest.split(')').next().and_then(|number| number.parse().ok()).expect("a number");
+    end(&|| std::thread::sleep(Duration::from_secs(seconds + 2)));
     let out = starting.wait_with_output().expect("it ends");
     assert!(out.status.code() == Some(1), "{}", text(&out));
     assert!(text(&out).contains("ocf-exit-reason:t gave up: t/a start failed: exit 3"), "{}", text(&out));

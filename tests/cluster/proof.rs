@@ -156,7 +156,7 @@ fn a_daemon_that_comes_back_within_hold_costs_no_process() {
         site.bed.wait("another daemon", |_| site.daemon(&h).filter(|new| Some(*new) != old));
     }
     // Without a beat of the last one the right to run would be over by then.
-    sleep(Duration::from_secs(17));
+    crate::support::wait::outlast_lease(super::site::PATIENT_TIMING);
     assert_eq!(site.writers(&h, "g"), writers, "{}", site.bed.report());
     assert_eq!(site.owner("g"), h);
     assert_eq!(token(), before);

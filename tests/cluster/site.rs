@@ -109,13 +109,16 @@ impl Site {
     }
 }
 
+/// A timing whose lease outlasts the pauses of a busy machine.
+pub const PATIENT_TIMING: &str = r#"{ beat = "500ms", hold = "15s", wait = "18s" }"#;
+
 /// A tree whose services misbehave where a file in /run/mischief tells them to.
 fn tree(group: &str, n: usize, rhythm: &Rhythm) -> String {
     let mut nodes = HOSTS.map(|host| format!("{host:?}"));
     nodes.rotate_left(n % HOSTS.len());
     let timing = match rhythm {
         Rhythm::Fast | Rhythm::FastOwnClock => "\"fast\"",
-        Rhythm::Patient => "{ beat = \"500ms\", hold = \"15s\", wait = \"18s\" }",
+        Rhythm::Patient => PATIENT_TIMING,
     };
     format!(
         r#"id        = "{group}"

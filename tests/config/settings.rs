@@ -89,7 +89,7 @@ fn settings_spoilt_meanwhile_end_nothing_that_runs() {
 }
 
 #[test]
-fn a_group_is_let_in_by_name() {
+fn a_group_is_let_in_by_name_as_root() {
     let bed = started("socket_group = \"daemon\"\n");
     let mode = fs::metadata(bed.socket()).expect("the socket is there").permissions().mode();
     assert_eq!(mode & 0o777, 0o660);

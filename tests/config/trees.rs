@@ -51,10 +51,12 @@ fn compare(beside: &Path, actual: &str, wrong: &mut Vec<String>) {
     }
 }
 
-/// Where the controllers are, and which engine of containers is there, differs from host to host.
+/// Returns false for warnings that depend on the cgroup controllers, the container runtimes or the user of this host.
 fn is_the_same_everywhere(diagnostic: &Diagnostic) -> bool {
     let engine = Engine::ALL.map(|engine| format!("program {} is not found", engine.name()));
-    !diagnostic.message.contains("controller") && !engine.iter().any(|text| diagnostic.message.contains(text))
+    let host = ["controller", "without root", "only root"];
+    !host.iter().any(|text| diagnostic.message.contains(text))
+        && !engine.iter().any(|text| diagnostic.message.contains(text))
 }
 
 fn shown(diagnostics: &[Diagnostic]) -> String {

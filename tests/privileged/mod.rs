@@ -1,3 +1,6 @@
 //! Features that need root, such as other users, cgroups, namespaces and mounts.
 
+mod installer;
+mod notify;
 mod sandbox;
+mod users;

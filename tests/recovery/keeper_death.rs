@@ -33,7 +33,7 @@ fn steady(ids: &[&str]) -> String {
 }
 
 #[test]
-fn services_survive_their_keeper_with_process_and_generation() {
+fn services_survive_their_keeper_with_process_and_generation_as_root() {
     let mut bed = Bed::up(&steady(&["a", "b", "c"]));
     let paths = ["t/a", "t/b", "t/c"];
     let before = paths.map(|path| (bed.pid(path), bed.generation(path)));
@@ -104,7 +104,7 @@ fn the_lines_of_running_services_are_there_though_somebody_has_removed_their_pip
 }
 
 #[test]
-fn whom_a_service_has_started_without_control_groups_ends_with_it_where_there_are_some() {
+fn whom_a_service_has_started_without_control_groups_ends_with_it_where_there_are_some_as_root() {
     let mut bed = Bed::new();
     std::os::unix::fs::chown(bed.path(), Some(65534), Some(65534)).expect("root runs this");
     let script = "setsid sleep 1000 & echo $! > left; wait";
@@ -228,7 +228,7 @@ fn no_line_of_a_service_that_lives_is_lost_with_keeper_and_daemon() {
 }
 
 #[test]
-fn sweep_ends_what_nobody_serves_and_nothing_else() {
+fn sweep_ends_what_nobody_serves_and_nothing_else_as_root() {
     let leftover = "[[child]]\nid = \"c\"\ncommand = [\"sh\", \"-c\", \"trap '' TERM; setsid sleep 1000 & exec sleep 1000\"]\n";
     let mut bed = Bed::up(&(steady(&["a", "b"]) + leftover));
     bed.wait("both to have said so", |bed| bed.read("log").lines().count() == 2);

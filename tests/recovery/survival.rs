@@ -82,7 +82,7 @@ fn as_the_first_release_has_it(bed: &Bed, path: &str, processes: &[i32]) {
 }
 
 #[test]
-fn whoever_takes_over_finds_what_a_service_leaves_behind_after_a_restart_too() {
+fn whoever_takes_over_finds_what_a_service_leaves_behind_after_a_restart_too_as_root() {
     let script = "[ -e again ] || { touch again; exit 3; }; setsid sleep 1000 & echo $! > left; wait";
     let mut bed =
         Bed::up(&format!("id = \"t\"\n[[child]]\nid = \"s\"\ncommand = [\"sh\", \"-c\", {script:?}]\n"));
@@ -112,7 +112,7 @@ fn whoever_takes_over_finds_what_a_service_leaves_behind_after_a_restart_too() {
 }
 
 #[test]
-fn jobs_that_a_stop_leaves_alone_live_on_whoever_takes_over_and_end_with_woodward() {
+fn jobs_that_a_stop_leaves_alone_live_on_whoever_takes_over_and_end_with_woodward_as_root() {
     let script = "setsid sleep 1000 & echo $! >> jobs; exec sleep 1000";
     let mut bed = Bed::up(&format!(
         "id = \"t\"\n[[child]]\nid = \"s\"\nstop.kill = \"process\"\ncommand = [\"sh\", \"-c\", {script:?}]\n"
@@ -148,7 +148,7 @@ fn jobs_that_a_stop_leaves_alone_live_on_whoever_takes_over_and_end_with_woodwar
 }
 
 #[test]
-fn a_one_shot_that_has_left_a_job_alone_is_not_done_again_by_the_next_keeper() {
+fn a_one_shot_that_has_left_a_job_alone_is_not_done_again_by_the_next_keeper_as_root() {
     let mut bed = Bed::up(
         "id = \"t\"\n[[child]]\nid = \"s\"\nkind = \"oneshot\"\nstop.kill = \"process\"\n\
          command = [\"sh\", \"-c\", \"setsid sleep 1000 & echo $! >> jobs\"]\n",
@@ -242,7 +242,7 @@ fn a_new_daemon_has_the_last_lines_of_what_is_down() {
 }
 
 #[test]
-fn a_copy_of_the_state_of_a_woodward_that_runs_harms_none_of_its_services() {
+fn a_copy_of_the_state_of_a_woodward_that_runs_harms_none_of_its_services_as_root() {
     let bed = Bed::up(&three());
     let paths = ["t/a", "t/b", "t/c"];
     let before = paths.map(|path| bed.pid(path));

@@ -376,7 +376,7 @@ fn a_pool_serves_while_another_plan_is_applied_and_what_a_person_is_to_start_wai
 }
 
 #[test]
-fn limits_are_set_while_a_service_runs_and_hold_for_later_daemons_and_applies() {
+fn limits_are_set_while_a_service_runs_and_hold_for_later_daemons_and_applies_as_root() {
     let bed = Bed::up(&tree("", &[sleeper("a", 1000), sleeper("b", 1000)]));
     let file = bed.path().join("tree.toml").display().to_string();
     let run = (bed.pid("t/a"), bed.generation("t/a"));

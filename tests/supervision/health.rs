@@ -186,7 +186,7 @@ fn a_daemon_that_did_not_run_blames_no_service() {
 }
 
 #[test]
-fn a_starved_service_gets_one_grace_period() {
+fn a_starved_service_gets_one_grace_period_as_root() {
     // It falls silent and has a hog beside it in its control group: four times as many as there are processors.
     let text = "import multiprocessing, os, time\n\
          def spin():\n    os.nice(19)\n    while True: pass\n\

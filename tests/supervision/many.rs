@@ -35,7 +35,7 @@ fn with_descriptors(command: &mut Command, most: u64) -> &mut Command {
 }
 
 #[test]
-fn services_and_their_commands_that_all_start_at_once_need_no_more_descriptors_than_when_they_run() {
+fn services_and_their_commands_that_all_start_at_once_need_no_more_descriptors_than_when_they_run_as_root() {
     const SERVICES: usize = 1100;
     let mut bed = Bed::new();
     let log = bed.path().join("ran");

@@ -1,7 +1,5 @@
 //! sd_notify(3) between real services and woodward: who is heard, and what comes of each line.
 
-use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 use serde_json::Value;
@@ -21,7 +19,7 @@ def wait(name):
 ";
 
 /// A child that runs this after [`SERVICE`], by a program that every user may execute.
-fn child(id: &str, text: &str, keys: &str) -> String {
+pub fn child(id: &str, text: &str, keys: &str) -> String {
     format!(
         "[[child]]\nid = {id:?}\ncommand = [\"/usr/bin/python3\", \"-c\", {:?}]\n{keys}\n",
         format!("{SERVICE}{text}")
@@ -33,67 +31,6 @@ fn facts(bed: &Bed, path: &str, kind: &str) -> usize {
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     let all = text.lines().map(|line| serde_json::from_str::<Value>(line).expect("a fact a line"));
     all.filter(|fact| fact["kind"] == kind).count()
-}
-
-#[test]
-fn whoever_a_service_is_or_becomes_it_is_heard() {
-    let ready = "ready = { notify = true }";
-    let mut tree = "id = \"t\"\n".to_owned();
-    tree += &child("plain", "say('READY=1')\ntime.sleep(1000)", ready);
-    tree += &child("private", "say('READY=1')\ntime.sleep(1000)", &format!("private_tmp = true\n{ready}"));
-    // SAFETY: plain call.
-    if unsafe { libc::geteuid() } == 0 {
-        let other = format!("user = \"nobody\"\nworking_directory = \"/\"\n{ready}");
-        tree += &child("other", "say('READY=1')\ntime.sleep(1000)", &other);
-        tree +=
-            &child("strict", "say('READY=1')\ntime.sleep(1000)", &format!("harden = \"strict\"\n{other}"));
-        // As daemons do that open their port as root: what it connects to, it finds as somebody else.
-        let became = "os.setgid(65534); os.setuid(65534)\nt = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)\n\
-                      t.sendto(b'READY=1', '\\0' + a[1:] if a[0] == '@' else a)\ntime.sleep(1000)";
-        tree += &child("becomes", became, ready);
-    }
-    Bed::up(&tree).stop();
-}
-
-#[test]
-fn services_are_heard_by_the_names_they_know_though_somebody_has_removed_them() {
-    let text = "def again(text):\n    t = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)\n    \
-                try: t.sendto(text.encode(), '\\0' + a[1:] if a[0] == '@' else a)\n    except OSError: pass\n    \
-                t.close()\nsay('READY=1')\n\
-                while True: again('STATUS=' + open(sys.argv[1]).read()); time.sleep(0.05)";
-    let mut bed = Bed::new();
-    let word = bed.write("word", "one");
-    let service = |id: &str, keys: &str| {
-        let child = child(id, text, &format!("ready = {{ notify = true }}\n{keys}"));
-        child.replacen("\"]\n", &format!("\", {word:?}]\n"), 1)
-    };
-    let mut tree = format!("id = \"t\"\n{}", service("plain", ""));
-    let mut paths = vec!["t/plain"];
-    // SAFETY: plain call.
-    if unsafe { libc::geteuid() } == 0 {
-        tree += &service("other", "user = \"nobody\"\nworking_directory = \"/\"");
-        paths.push("t/other");
-    }
-    // Everybody may enter: then they know a name beside the run state.
-    fs::create_dir(bed.path().join("state")).expect("a directory");
-    for open in [bed.path().join("state"), bed.path().to_owned()] {
-        fs::set_permissions(open, Permissions::from_mode(0o755)).expect("it is ours");
-    }
-    let file = bed.write("tree.toml", &tree);
-    bed.run(&[file.as_os_str()]);
-    bed.wait_until_up();
-    let before: Vec<_> = paths.iter().map(|path| bed.pid(path)).collect();
-    for removed in ["state/t/run", "state", "state/t/run/notify", "state"] {
-        let path = bed.path().join(removed);
-        let remove = || if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
-        bed.wait("it to be removed", |_| remove().is_ok());
-        bed.write("word", removed);
-        for path in &paths {
-            bed.wait("what it says", |bed| bed.row(path)["status_text"] == removed);
-        }
-    }
-    assert_eq!(paths.iter().map(|path| bed.pid(path)).collect::<Vec<_>>(), before);
-    bed.stop();
 }
 
 #[test]

@@ -162,7 +162,7 @@ fn a_failing_hook_is_a_failed_start_and_leaves_nothing_running() {
 }
 
 #[test]
-fn a_service_gets_its_path_and_generation_and_no_other_variable_of_woodwards() {
+fn a_service_gets_its_path_and_generation_and_no_other_variable_of_woodwards_as_root() {
     let text = "id = \"t\"\n[[child]]\nid = \"s\"\npass_environment = false\nenvironment = { A = \"1\" }\n\
                 command = [\"/bin/sh\", \"-c\", \"cat /proc/$$/environ | tr '\\\\0' '\\\\n' | sort > env; exec sleep 1000\"]\nready = { file = \"env\", contains = \"WOODWARD_PATH\" }\n";
     let bed = Bed::up(text);
@@ -292,7 +292,7 @@ fn environment(bed: &Bed, path: &str) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn a_service_finds_the_environment_of_its_user() {
+fn a_service_finds_the_environment_of_its_user_as_root() {
     let child = |id: &str, more: &str| format!("[[child]]\nid = {id:?}\ncommand = \"sleep 1000\"\n{more}\n");
     let text = [
         "id = \"t\"\n".to_owned(),

@@ -217,7 +217,7 @@ fn sockets_are_closed_while_a_service_is_stopped_by_hand_and_opened_when_it_is_s
 }
 
 #[test]
-fn a_unix_socket_left_by_a_dead_run_is_replaced_and_one_in_use_is_not() {
+fn a_unix_socket_left_by_a_dead_run_is_replaced_and_one_in_use_is_not_as_root() {
     let bed = Bed::new();
     let file = bed.path().join("s.sock");
     drop(std::os::unix::net::UnixListener::bind(&file).expect("a socket can be bound"));
@@ -269,7 +269,7 @@ fn a_socket_is_taken_back_from_its_service_when_the_keeper_was_killed() {
 }
 
 #[test]
-fn a_socket_is_taken_back_from_a_job_that_a_stop_has_left_alone() {
+fn a_socket_is_taken_back_from_a_job_that_a_stop_has_left_alone_as_root() {
     let address = free_address();
     let mut bed = Bed::new();
     let file = bed.path().join("s.sock");

@@ -84,3 +84,11 @@ pub fn until_some<T>(what: &str, mut find: impl FnMut() -> Option<T>) -> T {
         deadline.pause(|| format!("waiting for {what}"));
     }
 }
+
+/// Sleeps until a lease of the `hold = "…s"` in `tree` has expired, to prove that nothing happens at that time.
+pub fn outlast_lease(tree: &str) {
+    let seconds = tree.split_once("hold = \"").and_then(|(_, rest)| rest.split_once("s\"")?.0.parse().ok());
+    std::thread::sleep(
+        Duration::from_secs(seconds.expect("the tree sets `hold` in seconds")) + Duration::from_secs(2),
+    );
+}
