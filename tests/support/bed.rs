@@ -332,15 +332,10 @@ impl Bed {
     pub fn wait_within(&self, timeout: Duration, what: &str, condition: impl Fn(&Bed) -> bool) {
         let deadline = wait::Deadline::after(timeout);
         while !condition(self) {
-            if deadline.has_passed() {
+            deadline.pause(|| {
                 let status = self.client(&["status"]);
-                panic!(
-                    "waited in vain for {what}\n{}\n{}",
-                    String::from_utf8_lossy(&status.stdout),
-                    self.output()
-                );
-            }
-            sleep(Duration::from_millis(10));
+                format!("waiting for {what}\n{}\n{}", String::from_utf8_lossy(&status.stdout), self.output())
+            });
         }
     }
 

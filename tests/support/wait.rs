@@ -27,7 +27,6 @@ pub fn long_timeout() -> Duration {
 pub struct Deadline {
     start: Instant,
     timeout: Duration,
-    max_pause: Duration,
 }
 
 impl Deadline {
@@ -36,14 +35,14 @@ impl Deadline {
         Deadline::after(timeout())
     }
 
-    /// Expires after [`long_timeout`], and polls less often because such conditions cost more to check.
+    /// Expires after [`long_timeout`].
     pub fn long() -> Deadline {
-        Deadline { max_pause: Duration::from_millis(50), ..Deadline::after(long_timeout()) }
+        Deadline::after(long_timeout())
     }
 
     /// Expires after `timeout`.
     pub fn after(timeout: Duration) -> Deadline {
-        Deadline { start: Instant::now(), timeout, max_pause: Duration::from_millis(10) }
+        Deadline { start: Instant::now(), timeout }
     }
 
     /// Returns whether the deadline has passed.
@@ -55,7 +54,10 @@ impl Deadline {
     #[track_caller]
     pub fn pause(&self, message: impl FnOnce() -> String) {
         assert!(!self.has_passed(), "timed out after {:?}: {}", self.timeout, message());
-        std::thread::sleep((self.start.elapsed() / 4).clamp(Duration::from_millis(2), self.max_pause));
+        // Most polls start a process. Polling less often as time passes leaves the CPU to whatever the test is waiting for.
+        std::thread::sleep(
+            (self.start.elapsed() / 8).clamp(Duration::from_millis(2), Duration::from_millis(100)),
+        );
     }
 
     /// Polls until `condition` is true.
