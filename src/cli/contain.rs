@@ -13,10 +13,12 @@
 #![allow(clippy::disallowed_methods, reason = "an engine is a child of what stands for its container")]
 
 mod bundle;
+mod volumes;
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::fs;
+use std::ops::ControlFlow;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, ExitCode, Output, Stdio};
 use std::time::Duration;
@@ -48,6 +50,9 @@ const ATTEMPTS: u32 = 20;
 const NOT_STARTED: u8 = 125;
 /// Says whose a container is.
 const LABEL: &str = "woodward";
+/// The highest limit on processes that Linux accepts. It stands for "unlimited": runc 1.4 reads 0 as one process, and podman 4
+/// turns -1 into 0.
+const MAX_PIDS: u32 = if cfg!(target_pointer_width = "64") { 1 << 22 } else { 1 << 15 };
 
 /// Stands for a container, as a child of a tree
 #[derive(clap::Args)]
@@ -188,10 +193,14 @@ impl Container {
         nix::sys::prctl::set_child_subreaper(true)
             .map_err(|e| failed("wait for what the engine starts", e.into()))?;
         let group = sidecar::lend();
-        let command = self.starting(words, group.as_deref()).map_err(|why| self.cannot("start", &why))?;
+        let mut early = VecDeque::new();
+        let words = match self.prepare(words, &mut signals, &mut early).await {
+            ControlFlow::Continue(words) => words,
+            ControlFlow::Break(end) => return Ok(end),
+        };
+        let command = self.starting(&words, group.as_deref()).map_err(|why| self.cannot("start", &why))?;
         let command = with_sockets(command);
         let mut again = true;
-        let mut early = VecDeque::new();
         let process = loop {
             let mut engine = Running::like_this_one(&command).map_err(|why| self.cannot("start", &why))?;
             let started = self.started(&mut engine, &mut signals, &mut early).await?;
@@ -226,13 +235,16 @@ impl Container {
                                 "removing what an earlier start has left of the container {}",
                                 self.name
                             ));
+                            if !self.engine.is_runtime() {
+                                self.report_anonymous_volumes().await;
+                            }
                             self.remove().await?;
                         }
                     }
                 }
             }
         };
-        if let Some(manager) = Manager::find().filter(|_| !speaks(words)) {
+        if let Some(manager) = Manager::find().filter(|_| !speaks(&words)) {
             manager.tell("READY=1").map_err(|e| failed("tell that it is ready", e))?;
         }
         let ended = Process::open(process).map_err(|e| failed("watch it", e))?;
@@ -267,6 +279,40 @@ impl Container {
             Ok(WaitStatus::Signaled(_, signal, _)) => End::Signal(signal as i32),
             _ => End::Code(1),
         })
+    }
+
+    /// Returns `words` with named volumes, or how this process exits if the container is not to be started. Pulling an image can
+    /// take long, so a request to stop interrupts it. Other signals are kept in `early`.
+    async fn prepare(
+        &self,
+        words: &[String],
+        signals: &mut mpsc::UnboundedReceiver<Signal>,
+        early: &mut VecDeque<Signal>,
+    ) -> ControlFlow<End, Vec<String>> {
+        // A runtime that is not installed is reported by the attempt to start it.
+        if self.engine.is_runtime() || !self.is_here() {
+            return ControlFlow::Continue(words.to_vec());
+        }
+        let (own, arguments) = words.split_at(own_words(words));
+        let named = self.with_named_volumes(arguments);
+        tokio::pin!(named);
+        loop {
+            tokio::select! {
+                named = &mut named => return match named {
+                    Ok(arguments) => ControlFlow::Continue([own, &arguments].concat()),
+                    Err(why) => {
+                        say(self.cannot("start", &why));
+                        ControlFlow::Break(End::Code(NOT_STARTED))
+                    }
+                },
+                Some(signal) = signals.recv() => match signal {
+                    Signal::SIGTERM | Signal::SIGINT | Signal::SIGQUIT => {
+                        return ControlFlow::Break(End::Signal(signal as i32));
+                    }
+                    _ => early.push_back(signal),
+                },
+            }
+        }
     }
 
     /// Who gets the signals of a container that has started, and what it is stopped with: its image may want another signal
@@ -414,10 +460,11 @@ impl Container {
         found.map(drop).map_err(|why| self.cannot("remove", &why))
     }
 
+    /// Removes the container and keeps its volumes.
     async fn remove(&self) -> Result<(), Failure> {
         let command = match self.engine {
-            Engine::Podman => self.call(&["rm", "--force", "--ignore", "--volumes", "--time=0"]),
-            Engine::Docker => self.call(&["rm", "--force", "--volumes"]),
+            Engine::Podman => self.call(&["rm", "--force", "--ignore", "--time=0"]),
+            Engine::Docker => self.call(&["rm", "--force"]),
             Engine::Crun | Engine::Runc => self.call(&["delete", "--force"]),
         };
         // podman forgets to tell its runtime of a container whose monitor was killed.
@@ -462,7 +509,10 @@ impl Container {
             );
             own.extend(group.map(|group| format!("--cgroup-parent={group}")));
             if !own.iter().any(|word| word.starts_with("--pids-limit=")) {
-                own.push("--pids-limit=0".to_owned());
+                // podman's default is 2048. Where it cannot use the pids controller, asking for any limit would fail.
+                let can_limit =
+                    nix::unistd::geteuid().is_root() || !matches!(Controller::Pids.home(), Home::Nowhere);
+                own.push(format!("--pids-limit={}", if can_limit { MAX_PIDS } else { 0 }));
             }
         }
         Ok(self.program().into_iter().chain(["run".to_owned()]).chain(own).chain(words).collect())

@@ -5,8 +5,8 @@
 
 use std::cell::Cell;
 use std::fs;
-use std::process::{Command, Output, Stdio};
-use std::sync::{Mutex, PoisonError};
+use std::process::{Command, Output};
+use std::sync::Once;
 
 use crate::support::bed::{Bed, free_port, kill, repository, write_program};
 
@@ -21,6 +21,34 @@ command = ["sh", "-c", "trap 'echo it was asked; exit 0' TERM; echo it listens; 
 container = { image = "analysis", engine = "podman" }
 "#;
 
+/// Makes podman keep its files in the directory of the test, and returns the environment that it needs for that.
+pub(super) fn private_storage(bed: &Bed) -> Vec<(&'static str, String)> {
+    let [images, run, tmp] = ["images", "run", "tmp"].map(|name| at_of(bed, name));
+    bed.write(
+        "storage.conf",
+        &format!("[storage]\ndriver = \"overlay\"\ngraphroot = {images:?}\nrunroot = {run:?}\n"),
+    );
+    let engine = "[engine]\nruntime = \"runc\"\nevents_logger = \"none\"\n";
+    bed.write("containers.conf", &format!("{engine}tmp_dir = {tmp:?}\n"));
+    // The first podman of a machine creates the locks that all share, and another one fails meanwhile.
+    static FIRST: Once = Once::new();
+    FIRST.call_once(|| drop(done(Command::new("podman").arg("ps").envs(environment(bed)))));
+    environment(bed)
+}
+
+fn environment(bed: &Bed) -> Vec<(&'static str, String)> {
+    vec![
+        ("CONTAINERS_STORAGE_CONF", at_of(bed, "storage.conf")),
+        ("CONTAINERS_CONF", at_of(bed, "containers.conf")),
+    ]
+}
+
+/// Removes the containers of a test, and the mount that podman leaves on the directory of its images.
+pub(super) fn remove_containers(bed: &Bed) {
+    Command::new("podman").args(["rm", "--all", "--force", "--time=0"]).envs(environment(bed)).output().ok();
+    Command::new("umount").arg("-l").arg(bed.path().join("images/overlay")).output().ok();
+}
+
 /// A bed whose podman has its files there, too.
 struct Site(Bed);
 
@@ -28,19 +56,8 @@ impl Site {
     /// With the image of the analysis site.
     fn new() -> Site {
         let bed = Bed::new();
-        let at = |name: &str| bed.path().join(name).display().to_string();
-        let storage = format!(
-            "[storage]\ndriver = \"overlay\"\ngraphroot = {:?}\nrunroot = {:?}\n",
-            at("images"),
-            at("run")
-        );
-        bed.write("storage.conf", &storage);
-        let engine = "[engine]\nruntime = \"runc\"\nevents_logger = \"none\"\n";
-        bed.write("containers.conf", &format!("{engine}tmp_dir = {:?}\n", at("tmp")));
+        private_storage(&bed);
         let site = Site(bed);
-        // The first podman of a machine makes the locks that all share, and another one fails meanwhile.
-        static FIRST: Mutex<()> = Mutex::new(());
-        let _alone = FIRST.lock().unwrap_or_else(PoisonError::into_inner);
         let mut setup = Command::new(repository("examples/analysis/setup"));
         setup.args(["analysis", &at_of(&site.0, "site")]);
         done(site.with_engine(&mut setup));
@@ -48,10 +65,7 @@ impl Site {
     }
 
     fn with_engine<'c>(&self, command: &'c mut Command) -> &'c mut Command {
-        let at = |name: &str| self.0.path().join(name);
-        command
-            .env("CONTAINERS_STORAGE_CONF", at("storage.conf"))
-            .env("CONTAINERS_CONF", at("containers.conf"))
+        command.envs(environment(&self.0))
     }
 
     /// Programs in `bin` come first.
@@ -88,17 +102,7 @@ fn at_of(bed: &Bed, name: &str) -> String {
 
 impl Drop for Site {
     fn drop(&mut self) {
-        let mut podman = Command::new("podman");
-        let podman =
-            podman.args(["rm", "--all", "--force", "--time=0"]).stdout(Stdio::null()).stderr(Stdio::null());
-        self.with_engine(podman).status().ok();
-        // The engine mounts the directory of its images upon itself, and leaves that.
-        Command::new("umount")
-            .arg("-l")
-            .arg(self.0.path().join("images/overlay"))
-            .stderr(Stdio::null())
-            .status()
-            .ok();
+        remove_containers(&self.0);
     }
 }
 
