@@ -19,6 +19,7 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use nix::sys::signal::{SigSet, Signal};
 use tokio::io::AsyncReadExt;
 use tokio::net::UnixListener;
 use tokio::sync::{oneshot, watch};
@@ -106,6 +107,9 @@ pub(super) async fn start(mut builder: Builder) -> Result<Running, StartError> {
     let (going, gone) = oneshot::channel::<()>();
     let thread = std::thread::Builder::new().name("woodward".to_owned()).spawn(move || {
         let _going = going;
+        // A program in C does not ignore SIGPIPE, so a write to a client that has disconnected would kill it. The threads that
+        // this one starts inherit the mask, and the program's own threads keep theirs.
+        let _ = SigSet::from(Signal::SIGPIPE).thread_block();
         host(prepared, begun, unneeded, Ending { end, supervised });
     });
     thread.map_err(failed("start a thread"))?;

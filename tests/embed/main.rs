@@ -9,8 +9,10 @@ mod wait;
 
 use std::error::Error;
 use std::fs;
-use std::io::{BufRead, BufReader, Read};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::Shutdown;
 use std::os::unix::fs::MetadataExt;
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -26,7 +28,11 @@ fn main() -> Outcome {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         return runtime.block_on(host(way, dir));
     }
-    let tests: [(&str, fn()); 5] = [
+    let tests: [(&str, fn()); 6] = [
+        (
+            "a_client_that_hangs_up_does_not_kill_the_program",
+            a_client_that_hangs_up_does_not_kill_the_program,
+        ),
         ("services_end_with_the_program_whatever_ends_it", services_end_with_the_program_whatever_ends_it),
         (
             "services_that_outlive_the_program_are_taken_over",
@@ -64,6 +70,11 @@ async fn host(way: &str, dir: &str) -> Outcome {
     let builder = Builder::new(tree);
     let running = match way {
         "outlived" | "changed" | "stop" => builder.outlive(dir),
+        "socket" => {
+            // SAFETY: restores the default action, which a program in C has; no handler is involved.
+            unsafe { libc::signal(libc::SIGPIPE, libc::SIG_DFL) };
+            builder.directory(dir).socket(Path::new(dir).join("sock"))
+        }
         _ => builder.directory(dir),
     };
     let running = running.start().await?;
@@ -243,4 +254,21 @@ fn the_program_keeps_the_ends_of_its_own_children() {
         wait::until("beside a service that crashes", || restarts().is_some_and(|restarts| restarts > 0));
         running.stop().await.expect("stopped");
     });
+}
+
+fn a_client_that_hangs_up_does_not_kill_the_program() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (mut host, service) = start("socket", dir.path());
+    let request = b"GET /v1/status HTTP/1.1\r\nHost: woodward\r\nConnection: close\r\n\r\n";
+    let connect = || UnixStream::connect(dir.path().join("sock")).expect("the program listens");
+    let mut deaf = connect();
+    deaf.shutdown(Shutdown::Read).expect("a socket can be shut down");
+    deaf.write_all(request).expect("the program reads");
+    wait::until("the program to close the connection", || deaf.write_all(b"\r\n").is_err());
+    let (mut client, mut response) = (connect(), String::new());
+    client.write_all(request).expect("the program is alive");
+    client.read_to_string(&mut response).expect("the program responds");
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+    host.kill().and_then(|()| host.wait()).expect("the program is a child");
+    wait::until("the service to exit", || !lives(service));
 }
