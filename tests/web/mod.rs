@@ -2,6 +2,7 @@
 
 mod browser;
 mod metrics;
+mod proxy;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
