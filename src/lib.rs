@@ -32,6 +32,7 @@ pub mod record;
 #[doc(hidden)]
 pub mod report;
 pub mod runtime;
+mod secrets;
 pub mod settings;
 #[cfg(feature = "full")]
 pub mod store;

@@ -6,40 +6,34 @@
 //!
 //! * [`host`]: what is worth a message on a single host. What a cluster has to say is in `cluster::mail`.
 //! * `notification`: what a message looks like.
+//! * `smtp`, `webhook`: the two transports that use the network.
 
+mod address;
 pub mod host;
 pub(crate) mod notification;
+#[cfg(feature = "smtp")]
+mod smtp;
+mod webhook;
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use serde_json::json;
-use tokio::net::lookup_host;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
-#[cfg(feature = "smtp")]
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-#[cfg(feature = "smtp")]
-use crate::os::clock;
 use crate::os::{ExitStatus, Os};
 use crate::runtime::command;
-use crate::store::http::{self, Connection, Place};
-use crate::store::renewed::Renewed;
-use crate::store::tls::{Files, Tls};
 use notification::Notification;
+use webhook::Webhook;
 
 /// So many messages may wait for each way.
 const QUEUE: usize = 64;
 /// A delivery has failed if it has not ended after this time.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
-/// After this time another address is tried.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
 /// So old a message is when it is tried again; after the last time it is lost. A mail server may be away for as long as its host
 /// needs to start, or somebody to notice.
 const RETRY_AT: [Duration; 6] = [
@@ -89,63 +83,81 @@ type Underway = Arc<watch::Sender<usize>>;
 
 #[derive(Debug)]
 struct Channel {
+    transport: Transport,
     queue: Sender<Notification>,
     lost: Arc<AtomicU64>,
     delivery: Mutex<Option<JoinHandle<()>>>,
 }
 
-/// How a notification is delivered. Whom this system trusts is looked up each time: authorities come and go while a daemon runs.
+/// How a notification is delivered.
+#[derive(Clone)]
 enum Transport {
     Sendmail(Os, Arc<Settings>),
     #[cfg(feature = "smtp")]
-    Smtp(String, Arc<Settings>),
-    Webhook(Place, Option<Arc<Renewed<Tls>>>),
+    Smtp(smtp::Server, Arc<Settings>),
+    Webhook(Webhook),
+}
+
+impl Settings {
+    /// Returns why mail cannot be sent with these settings, if so.
+    pub(crate) fn mail_error(&self) -> Option<String> {
+        let url = self.smtp.as_ref().filter(|_| !self.to.is_empty())?;
+        #[cfg(feature = "smtp")]
+        let why =
+            smtp::Server::new(url, &Settings { to: whole_addresses(&self.to), ..self.clone() }).err()?;
+        #[cfg(not(feature = "smtp"))]
+        let why =
+            format!("this build has only sendmail, and cannot reach {}", crate::secrets::hide(&[], url));
+        Some(format!("cannot use smtp: {why}"))
+    }
+
+    /// Returns why the webhook cannot be used, if so.
+    pub(crate) fn webhook_error(&self) -> Option<String> {
+        Webhook::new(self.webhook.as_ref()?).err().map(|why| format!("cannot use webhook: {why}"))
+    }
 }
 
 impl Post {
-    /// Sets the channels up; one that cannot be used is an error in words. To be called within a runtime of tokio.
+    /// Sets up the channels, or returns why a setting is invalid. Must be called within a tokio runtime.
     pub fn start(settings: Settings, os: Os) -> Result<Post, String> {
+        if let Some(why) = settings.mail_error().or_else(|| settings.webhook_error()) {
+            return Err(why);
+        }
         let me = Arc::new(Settings { to: whole_addresses(&settings.to), ..settings });
         let mut transports = Vec::new();
         match &me.smtp {
             _ if me.to.is_empty() => {}
             #[cfg(feature = "smtp")]
-            Some(server) => {
-                mail_server(server).map_err(|error| format!("cannot use smtp: {error}"))?;
-                let addresses = me.to.iter().chain(&me.from);
-                addresses.map(|address| bare(address)).collect::<Result<Vec<_>, _>>().map_err(|why| {
-                    format!(
-                        "cannot use smtp: {why}: a server needs NAME@HOST, or leave smtp out for sendmail"
-                    )
-                })?;
-                transports.push(Transport::Smtp(server.clone(), me.clone()));
-            }
-            #[cfg(not(feature = "smtp"))]
-            Some(_) => return Err("cannot use smtp: this build has only sendmail".to_owned()),
-            None if me.sendmail.is_empty() => {}
-            None => transports.push(Transport::Sendmail(os, me.clone())),
+            Some(url) => transports.push(Transport::Smtp(smtp::Server::new(url, &me)?, me.clone())),
+            _ if me.sendmail.is_empty() => {}
+            _ => transports.push(Transport::Sendmail(os, me.clone())),
         }
-        if let Some(webhook) = &me.webhook {
-            let place = Place::read(webhook, None).map_err(|why| format!("cannot use webhook: {why}"))?;
-            let tls = match place.secure {
-                true => {
-                    let (files, warn) = (Files::default(), |why: &str| tracing::warn!("{why}"));
-                    let tls = Renewed::open(files.all(), warn, move || Tls::open(&files));
-                    Some(tls.map_err(|error| error.to_string())?)
-                }
-                false => None,
-            };
-            transports.push(Transport::Webhook(place, tls));
+        if let Some(url) = &me.webhook {
+            transports.push(Transport::Webhook(Webhook::new(url)?));
         }
         let underway = Underway::default();
         let channels = transports.into_iter().map(|transport| {
             let (queue, notifications) = channel(QUEUE);
             let lost = Arc::new(AtomicU64::new(0));
-            let delivery = tokio::spawn(deliver(transport, notifications, lost.clone(), underway.clone()));
-            Channel { queue, lost, delivery: Mutex::new(Some(delivery)) }
+            let delivery =
+                tokio::spawn(deliver(transport.clone(), notifications, lost.clone(), underway.clone()));
+            Channel { transport, queue, lost, delivery: Mutex::new(Some(delivery)) }
         });
         let channels = Arc::new(channels.collect());
         Ok(Post { me, channels, sent: Arc::default(), underway })
+    }
+
+    /// Checks in the background that each channel has the files it needs, and calls `report` for each that does not. The channel
+    /// stays in use, because the file may be there by the time of the first alert.
+    pub(crate) fn check_files(&self, report: impl Fn(String) + Send + 'static) {
+        let transports: Vec<Transport> = self.channels.iter().map(|way| way.transport.clone()).collect();
+        spawn_blocking(move || {
+            for transport in transports {
+                if let Err(why) = transport.check_files() {
+                    report(format!("cannot use {}: {why}", transport.name()));
+                }
+            }
+        });
     }
 
     /// Whether anybody is told anything.
@@ -326,7 +338,31 @@ impl Pending {
     }
 }
 
+impl std::fmt::Debug for Transport {
+    /// Leaves out the addresses, which may contain passwords.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
 impl Transport {
+    /// Reads the files that a delivery needs, so it may block.
+    fn check_files(&self) -> Result<(), String> {
+        match self {
+            Transport::Sendmail(_, me) => {
+                match me.sendmail.first().filter(|program| program.starts_with('/')) {
+                    Some(program) if !std::path::Path::new(program).exists() => {
+                        Err(format!("{program} does not exist; install a mail program or set smtp"))
+                    }
+                    _ => Ok(()),
+                }
+            }
+            #[cfg(feature = "smtp")]
+            Transport::Smtp(server, _) => server.transport().map(drop),
+            Transport::Webhook(webhook) => webhook.tls().map(drop),
+        }
+    }
+
     fn name(&self) -> &'static str {
         match self {
             Transport::Sendmail(..) => "sendmail",
@@ -353,145 +389,16 @@ impl Transport {
                 }
             }
             #[cfg(feature = "smtp")]
-            Transport::Smtp(server, me) => smtp(server, me, notification, reached).await,
-            Transport::Webhook(place, tls) => {
-                let addresses = lookup_host((place.host.as_str(), place.port))
-                    .await
-                    .map_err(|error| Miss::Away(format!("cannot find {}: {error}", place.host)))?;
-                let tls = match tls {
-                    Some(tls) => Some(tls.fresh().await),
-                    None => None,
-                };
-                let mut connection = connect(place, addresses, tls.as_deref()).await.map_err(Miss::Away)?;
-                let body = json!(notification.json()).to_string();
-                let response = connection.post(place, &place.path, &[], body.into());
-                let (head, body) = response.await.map_err(|miss| Miss::Away(miss.why))?.into_parts();
-                // Its words are of no use, its status is.
-                let _ = http::whole(body).await;
-                let elsewhere = head.headers.get("location").and_then(|place| place.to_str().ok());
-                match elsewhere {
-                    _ if head.status.is_success() => Ok(()),
-                    // Whoever is there was not named in the settings.
-                    Some(place) if head.status.is_redirection() => {
-                        let status = head.status;
-                        Err(Miss::Refused(format!(
-                            "it answers {status}; set webhook to {place:?} if you trust it"
-                        )))
-                    }
-                    _ => Err(Miss::Refused(format!("it answers {}", head.status))),
-                }
-            }
+            Transport::Smtp(server, me) => smtp::send(server, me, notification, reached).await,
+            Transport::Webhook(webhook) => webhook.post(notification).await,
         }
     }
-}
-
-/// `Operators <ops@site>`: the name is for people, in the head.
-#[cfg(feature = "smtp")]
-fn bare(text: &str) -> Result<lettre::Address, String> {
-    let bare = text.rsplit_once('<').map_or(text, |(_, rest)| rest);
-    bare.trim().trim_end_matches('>').parse().map_err(|error| format!("{text}: {error}"))
-}
-
-/// The sender if none is set. A node may have a name that no host can have: no server takes a mail from there.
-#[cfg(feature = "smtp")]
-fn woodward_at(node: &str) -> String {
-    let host: String =
-        node.chars().map(|c| if c.is_ascii_alphanumeric() || c == '.' { c } else { '-' }).collect();
-    let labels = host.split('.').map(|label| label.trim_matches('-')).filter(|label| !label.is_empty());
-    let address = format!("woodward@{}", labels.collect::<Vec<_>>().join("."));
-    if bare(&address).is_ok() { address } else { "woodward@localhost".to_owned() }
-}
-
-/// Sends a mail to all it has not reached. If a server refuses it, each address is tried alone: one that is unknown, or whose
-/// mailbox is full, keeps the message from no other.
-#[cfg(feature = "smtp")]
-async fn smtp(
-    server: &str,
-    me: &Settings,
-    notification: &Notification,
-    reached: &mut Vec<String>,
-) -> Result<(), Miss> {
-    use lettre::AsyncTransport;
-    use lettre::address::Envelope;
-
-    let from = me.from.clone().unwrap_or_else(|| woodward_at(&me.node));
-    let to: Result<Vec<lettre::Address>, String> = me.to.iter().map(|to| bare(to)).collect();
-    let mut to = to.map_err(Miss::Refused)?;
-    to.retain(|to| !reached.iter().any(|known| **known == *to.to_string()));
-    let sender = bare(&from).map_err(Miss::Refused)?;
-    // `sendmail` adds these; a server need not, and others on the way refuse a mail without them.
-    let head = stamps(clock::wall(), &me.node, sender.domain());
-    let text = (head + &notification.mail(&me.to, Some(&from))).replace('\n', "\r\n");
-    let envelope = |to: Vec<lettre::Address>| {
-        Envelope::new(Some(sender.clone()), to).map_err(|error| Miss::Refused(error.to_string()))
-    };
-    let server = server.to_owned();
-    let server = spawn_blocking(move || mail_server(&server)).await;
-    let server = server.map_err(|error| Miss::Away(error.to_string()))?.map_err(Miss::Away)?;
-    let refusal = match server.send_raw(&envelope(to.clone())?, text.as_bytes()).await {
-        Ok(_) => return Ok(()),
-        Err(error) if error.is_permanent() || error.is_transient() => error,
-        Err(error) => return Err(Miss::Away(error.to_string())),
-    };
-    let mut later = refusal.is_transient().then(|| refusal.to_string());
-    if to.len() > 1 {
-        later = None;
-        for address in to {
-            match server.send_raw(&envelope(vec![address.clone()])?, text.as_bytes()).await {
-                Ok(_) => reached.push(address.to_string()),
-                Err(why) if why.is_permanent() => tracing::warn!(%address, %why, "cannot deliver a message"),
-                Err(why) => later = Some(format!("{address}: {why}")),
-            }
-        }
-    }
-    match later {
-        None if !reached.is_empty() => Ok(()),
-        later => Err(Miss::Refused(later.unwrap_or_else(|| refusal.to_string()))),
-    }
-}
-
-/// When a mail was written, and what no other one is called.
-#[cfg(feature = "smtp")]
-fn stamps(at: u64, node: &str, domain: &str) -> String {
-    const MONTHS: [&str; 12] =
-        ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
-    let now = crate::record::format::rfc3339(at);
-    let month = now[5..7].parse().ok().and_then(|month: usize| MONTHS.get(month.checked_sub(1)?));
-    let date = format!("{} {} {} {} +0000", &now[8..10], month.unwrap_or(&"Jan"), &now[..4], &now[11..19]);
-    let node: String = node.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
-    format!("Date: {date}\nMessage-ID: <{at}.{}.{node}@{domain}>\n", std::process::id())
-}
-
-#[cfg(feature = "smtp")]
-fn mail_server(url: &str) -> Result<lettre::AsyncSmtpTransport<lettre::Tokio1Executor>, String> {
-    if !url.starts_with("smtp://") && !url.starts_with("smtps://") {
-        return Err(
-            "it begins with neither smtp:// nor smtps://, as in smtp://mail.example.org:25".to_owned()
-        );
-    }
-    let server = lettre::AsyncSmtpTransport::<lettre::Tokio1Executor>::from_url(url);
-    Ok(server.map_err(|error| error.to_string())?.build())
-}
-
-/// To the first address that takes a connection: `localhost` is `::1` first, whoever listens there.
-async fn connect(
-    place: &Place,
-    addresses: impl Iterator<Item = SocketAddr>,
-    tls: Option<&Tls>,
-) -> Result<Connection, String> {
-    let mut why = "it has no address".to_owned();
-    for address in addresses {
-        match timeout(CONNECT_TIMEOUT, Connection::to(place, address, tls)).await {
-            Ok(Ok(connection)) => return Ok(connection),
-            Ok(Err(error)) => why = format!("cannot connect: {error}"),
-            Err(_) => why = format!("cannot connect: {address} does not answer"),
-        }
-    }
-    Err(why)
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     /// The delivery of one message to a server that is away, its queue, how many were lost, and the server's port: bound, so
@@ -500,7 +407,7 @@ mod tests {
         let silent = tokio::net::TcpSocket::new_v4().expect("a socket");
         silent.bind("127.0.0.1:0".parse().expect("an address")).expect("a port");
         let url = format!("http://{}/hook", silent.local_addr().expect("its own"));
-        let webhook = Transport::Webhook(Place::read(&url, None).expect("a place"), None);
+        let webhook = Transport::Webhook(Webhook::new(&url).expect("a valid URL"));
         let (queue, notifications) = channel(QUEUE);
         let lost = Arc::<AtomicU64>::default();
         let delivery =
@@ -566,7 +473,7 @@ mod tests {
                 let _ = write!(stream, "HTTP/1.1 {status}\r\ncontent-length: 0\r\n\r\n");
             }
         });
-        (Transport::Webhook(Place::read(&url, None).expect("a place"), None), taken)
+        (Transport::Webhook(Webhook::new(&url).expect("a valid URL")), taken)
     }
 
     fn called(subject: &str) -> Notification {
@@ -596,47 +503,9 @@ mod tests {
         assert!(why.contains("308") && why.contains("set webhook to \"https://chat.test/hook\""), "{why}");
     }
 
-    #[cfg(feature = "smtp")]
-    #[test]
-    fn a_mail_server_without_its_scheme_is_told_how_it_is_written() {
-        let why = mail_server("mail.test:25").map(drop).expect_err("it is no URL");
-        assert!(why.contains("as in smtp://"), "{why}");
-        assert!(mail_server("smtp://mail.test:25").is_ok());
-    }
-
-    #[cfg(feature = "smtp")]
-    #[test]
-    fn the_sender_that_nobody_has_set_is_one_that_a_mail_server_takes() {
-        let long = "n".repeat(300);
-        for (node, host) in [
-            ("gas01.site.test", "gas01.site.test"),
-            ("gas_01", "gas-01"),
-            ("Ofen 3 (Süd)", "Ofen-3--S-d"),
-            ("-.ö", "localhost"),
-            (&long, "localhost"),
-        ] {
-            let sender = woodward_at(node);
-            assert_eq!(sender, format!("woodward@{host}"));
-            assert!(bare(&sender).is_ok(), "{sender}");
-        }
-    }
-
     #[test]
     fn a_name_in_quotes_may_have_a_comma() {
         let parts = ["a@site", "\"Doe", "Ana\" <ana@site>", "b@site"].map(str::to_owned);
         assert_eq!(whole_addresses(&parts), ["a@site", "\"Doe, Ana\" <ana@site>", "b@site"]);
-    }
-
-    #[tokio::test]
-    async fn a_webhook_is_found_behind_an_address_where_nobody_listens() {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-        // Bound, so that nobody else gets it, and nobody listens.
-        let silent = tokio::net::TcpSocket::new_v4().expect("a socket");
-        silent.bind("127.0.0.1:0".parse().expect("an address")).expect("a port");
-        let addresses = [silent.local_addr(), listener.local_addr()].map(|address| address.expect("its own"));
-        let place = Place::read("http://localhost/hook", None).expect("a place");
-        assert!(connect(&place, addresses.into_iter(), None).await.is_ok());
-        let why = connect(&place, addresses[..1].iter().copied(), None).await.expect_err("nobody is there");
-        assert!(why.starts_with("cannot connect: "), "{why}");
     }
 }

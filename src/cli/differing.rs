@@ -3,6 +3,7 @@
 use similar::{ChangeTag, TextDiff};
 
 use super::style::{Colour, Style};
+use crate::secrets::hide;
 
 /// Unchanged lines around a change.
 const AROUND: usize = 3;
@@ -13,13 +14,13 @@ pub(super) fn unified(from: &str, to: &str, old: &str, new: &str, style: Style) 
     if hunks.is_empty() { hunks } else { format!("--- {from}\n+++ {to}\n{hunks}") }
 }
 
-/// A unified diff without its first two lines.
+/// A unified diff without its first two lines. Secrets are masked.
 pub(super) fn hunks(old: &str, new: &str, style: Style) -> String {
     let mut out = String::new();
     for hunk in TextDiff::from_lines(old, new).unified_diff().context_radius(AROUND).iter_hunks() {
         out += &format!("{}\n", style.paint(Colour::Cyan, &hunk.header().to_string()));
         for change in hunk.iter_changes() {
-            let line = change.value().trim_end_matches('\n');
+            let line = hide(&[], change.value().trim_end_matches('\n'));
             let line = match change.tag() {
                 ChangeTag::Equal => format!(" {line}"),
                 ChangeTag::Delete => style.paint(Colour::BoldRed, &format!("-{line}")),

@@ -11,6 +11,7 @@ use super::style::{Style, WIDTH, blanks, width, wrap};
 use super::svg;
 use crate::control::resolve;
 use crate::report::{self, Code, Failure};
+use crate::secrets::hide_value;
 use crate::tree::{Options, Reading, WrittenKey};
 
 /// Print the resulting tree and what each crash drags along
@@ -77,8 +78,9 @@ fn child(reading: &Reading, asked: &str) -> Result<String, Failure> {
     let all: Vec<&WrittenKey> = reading.said.iter().filter(|written| written.path == path).collect();
     let origin =
         |written: &WrittenKey| written.place.as_ref().map(|place| format!("{}:{}", place.file, place.line));
-    let rows =
-        all.iter().filter_map(|written| Some([written.key.clone(), written.value.clone(), origin(written)?]));
+    let rows = all.iter().filter_map(|written| {
+        Some([written.key.clone(), hide_value(&written.key, &written.value), origin(written)?])
+    });
     let mut text = format!("{path}\n{}", table(rows.collect()));
     let defaults = all.iter().filter(|written| written.place.is_none());
     let defaults: Vec<String> =
@@ -91,7 +93,13 @@ fn child(reading: &Reading, asked: &str) -> Result<String, Failure> {
 
 /// Every variable.
 fn variables(reading: &Reading) -> String {
-    table(reading.variables.iter().map(|v| [v.name.clone(), v.value.clone(), v.origin.clone()]).collect())
+    table(
+        reading
+            .variables
+            .iter()
+            .map(|v| [v.name.clone(), hide_value(&v.name, &v.value), v.origin.clone()])
+            .collect(),
+    )
 }
 
 /// Three columns: name, value, origin. A long value has its origin on the next line.

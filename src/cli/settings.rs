@@ -8,6 +8,7 @@ use serde::Serialize;
 use super::target::{Target, hear_each, misread, warn_if_silent};
 use crate::control::client::{Client, Endpoint};
 use crate::control::message::Problem;
+use crate::daemon::alerts;
 use crate::daemon::trees::{unread, variable};
 use crate::report::{self, Code, Failure};
 use crate::settings::{self, Flag, Loaded, Setting, keys};
@@ -49,14 +50,18 @@ struct Line {
 
 /// Prints them.
 pub fn run(args: Args) -> ExitCode {
-    report::end(print(&args).map(|()| Code::Done))
+    report::end(print(&args))
 }
 
 /// What is said of a daemon that does not answer.
 const MISSING: &str = "its settings are missing";
 
-fn print(args: &Args) -> Result<(), Failure> {
-    let here = settings::load(&args.set).map_err(unread)?;
+fn print(args: &Args) -> Result<Code, Failure> {
+    let mut here = settings::load(&args.set).map_err(unread)?;
+    here.said = here.said.into_iter().map(Setting::masked).collect();
+    let alerts = alerts::disable_invalid(&mut here.settings);
+    alerts.iter().for_each(|why| report::say(format_args!("warning: {why}")));
+    let code = if here.ignored().next().is_some() { Code::Config } else { Code::Done };
     here.doubtful.iter().for_each(|doubt| report::say(format_args!("warning: {doubt}")));
     let sheets = match args.target.client() {
         Ok(client) => {
@@ -69,11 +74,11 @@ fn print(args: &Args) -> Result<(), Failure> {
     if args.json {
         let text = serde_json::to_string_pretty(&sheets).map_err(|error| misread(&error))?;
         report::print(&(text + "\n"));
-        return Ok(());
+        return Ok(code);
     }
     let texts: Vec<String> = sheets.iter().map(text).collect();
     report::print(&texts.join("\n"));
-    Ok(())
+    Ok(code)
 }
 
 fn of_none(here: Loaded) -> Sheet {
@@ -89,7 +94,8 @@ fn of_daemon(client: &Client, endpoint: &Endpoint, here: &Loaded) -> Result<Shee
         let now = now.filter(|now| now.value != setting.value && setting.origin != "--set").cloned();
         Line { setting, now }
     };
-    let settings = all.into_iter().map(line).collect();
+    // A daemon of an older release does not mask passwords.
+    let settings = all.into_iter().map(Setting::masked).map(line).collect();
     Ok(Sheet { trees: endpoint.daemon.trees.clone(), socket: Some(endpoint.socket.clone()), settings })
 }
 

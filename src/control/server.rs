@@ -358,7 +358,8 @@ async fn settings<H: DaemonApi>(
     params: Params,
 ) -> Result<Response, Problem> {
     params.finish()?;
-    Ok(json(StatusCode::OK, &*server.settings))
+    let masked: Vec<Setting> = server.settings.iter().cloned().map(Setting::masked).collect();
+    Ok(json(StatusCode::OK, &masked))
 }
 
 async fn why<H: DaemonApi>(

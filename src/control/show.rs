@@ -16,11 +16,12 @@ use super::server::{ServerState, aside, json, one};
 use super::siblings;
 use crate::os::clock;
 use crate::plan::resources::LIMITS;
-use crate::plan::{Check, Health, Plan, WorkerPlan, hide};
+use crate::plan::{Check, Health, Plan, WorkerPlan};
 use crate::record::condition::{Conditions, Status};
 use crate::record::fact::{self, FactLine};
 use crate::record::format::{is_within, span};
 use crate::record::kinds::FactKind;
+use crate::secrets::{hide, hide_arguments};
 
 /// Runs that are shown.
 const RUNS: usize = 5;
@@ -49,7 +50,9 @@ pub(super) async fn show<H: DaemonApi>(
     let shown = Shown {
         path: path.clone(),
         rows: view.rows().filter(|row| is_within(&row.path, &path)).cloned().collect(),
-        description: planned.as_ref().and_then(|planned| planned.description.map(str::to_owned)),
+        description: planned
+            .as_ref()
+            .and_then(|planned| planned.description.map(|text| hide(planned.secrets, text))),
         command: planned.as_ref().map(Planned::command).unwrap_or_default(),
         memory,
         settings: planned
@@ -112,8 +115,7 @@ impl<'a> Planned<'a> {
     }
 
     fn command(&self) -> Vec<String> {
-        let words = self.worker.into_iter().flat_map(|worker| &worker.command);
-        words.map(|word| hide(self.secrets, word)).collect()
+        self.worker.map(|worker| hide_arguments(self.secrets, &worker.command)).unwrap_or_default()
     }
 
     /// `set`: what persons have set while it ran, with what the files say.

@@ -4,6 +4,8 @@
 //! the end of all trees. A failure before the trees run ends `woodward run` with its code; after a restart by the
 //! keeper nothing that runs may suffer from it, so the daemon then only ends, and the keeper tries again.
 
+#[cfg(feature = "full")]
+pub(crate) mod alerts;
 pub(crate) mod capacity;
 #[cfg_attr(not(feature = "full"), path = "without_cluster.rs")]
 mod member;
@@ -26,8 +28,6 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use woodward_engine::Exit;
 use woodward_engine::effect::TreeEnd;
 
-#[cfg(feature = "full")]
-use crate::alert::{Post, host::Watch};
 use crate::control::{BindError, ServerConfig, Upgrade, bind, serve};
 use crate::diagnostic::Diagnostic;
 use crate::os::notify::{NotifyServer, UnauthorizedSender};
@@ -165,7 +165,7 @@ async fn live(args: Args, os: &Os, runs: &Cell<bool>, kept: &OnceCell<Record>) -
     }
     let (loaded, spoilt) = settings(&args, follows)?;
     let settings = loaded.settings.clone();
-    let mut refused = Vec::from_iter(spoilt);
+    let mut refused = Vec::from_iter(spoilt.into_iter().chain(loaded.ignored().cloned()));
     let group = match group(&settings) {
         Err(failure) if follows => {
             refused.push(failure.message);
@@ -176,7 +176,7 @@ async fn live(args: Args, os: &Os, runs: &Cell<bool>, kept: &OnceCell<Record>) -
     #[cfg(feature = "full")]
     let settings = {
         let mut settings = settings;
-        refused.extend(follows.then(|| tell_nobody_if_wrong(&mut settings, os)).flatten());
+        refused.extend(alerts::disable_invalid(&mut settings));
         settings
     };
     if !running {
@@ -215,7 +215,7 @@ async fn live(args: Args, os: &Os, runs: &Cell<bool>, kept: &OnceCell<Record>) -
         tasks: Tasks::default(),
     };
     #[cfg(feature = "full")]
-    let watch = watch(&settings, os, &kernel_config.record, member.is_some())?;
+    let watch = alerts::watch(&settings, os, &kernel_config.record, member.is_some())?;
     let (upgrades, wishes) = unbounded_channel();
     tracing::info!(found = os.found().len(), socket = %args.socket.display(), "the daemon has its records and its socket");
     runs.set(true);
@@ -284,26 +284,6 @@ async fn live(args: Args, os: &Os, runs: &Cell<bool>, kept: &OnceCell<Record>) -
             std::process::exit(0)
         }
     }
-}
-
-/// What is wrong with how people are to be told. A daemon that follows another tells nobody then: what runs needs it more
-/// than they do.
-#[cfg(feature = "full")]
-fn tell_nobody_if_wrong(settings: &mut Settings, os: &Os) -> Option<String> {
-    let why = Post::start(member::mail_of(settings, ""), os.clone()).err()?;
-    settings.mail_to.clear();
-    settings.webhook.0.clear();
-    Some(format!("nobody is told by mail or webhook: {why}"))
-}
-
-/// Tells people what they must know of what runs here, if anybody is to be told.
-#[cfg(feature = "full")]
-fn watch(settings: &Settings, os: &Os, record: &Record, clustered: bool) -> Result<Option<Watch>, Failure> {
-    let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
-    let to = member::mail_of(settings, settings.node(&host));
-    let post = Post::start(to, os.clone())
-        .map_err(|why| Failure::new(Code::Config, format!("cannot run: {why}")))?;
-    Ok(post.is_used().then(|| Watch::start(post, record.clone(), clustered)))
 }
 
 /// The groups of a daemon in no cluster of woodward's own. Whoever places its trees may have given it a fencing token.
@@ -703,20 +683,5 @@ mod tests {
         let full = Args { run: dir.path().join("nowhere"), ..args("chaos=on") };
         assert!(begin(&full, false).is_err());
         assert!(begin(&full, true).is_ok(), "services that were found are looked after");
-    }
-
-    #[cfg(feature = "full")]
-    #[tokio::test]
-    async fn a_wrong_mail_server_keeps_no_daemon_from_services_that_run() {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let os = Os::connect(os::library().expect("a keeper"), dir.path()).await.expect("a keeper");
-        let mut settings = Settings {
-            mail_to: "operators@example.org".to_owned(),
-            smtp: "mail.example.org:25".to_owned(),
-            ..Settings::default()
-        };
-        let why = tell_nobody_if_wrong(&mut settings, &os).expect("it has no smtp:// in front");
-        assert!(why.contains("cannot use smtp"), "{why}");
-        assert_eq!(tell_nobody_if_wrong(&mut settings, &os), None);
     }
 }

@@ -85,14 +85,16 @@ impl Diagnostic {
 impl fmt::Display for Diagnostic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let word = if self.severity == Severity::Error { "error" } else { "warning" };
+        let message = crate::secrets::hide(&[], &self.message);
         let Some(place) = &self.place else {
-            write!(f, "{word}: {}", self.message)?;
+            write!(f, "{word}: {message}")?;
             return self.hint.as_ref().map_or(Ok(()), |hint| write!(f, "\nhint: {hint}"));
         };
-        write!(f, "{}:{}:{}: {word}: {}", place.file, place.line, place.column, self.message)?;
+        write!(f, "{}:{}:{}: {word}: {message}", place.file, place.line, place.column)?;
         let gutter = place.line.to_string().len().max(2);
         if let Some((line, width)) = &self.excerpt {
-            let (line, before) = window(line, place.column as usize - 1);
+            let line = crate::secrets::hide_in_place(line);
+            let (line, before) = window(&line, place.column as usize - 1);
             let carets =
                 "^".repeat((*width as usize).min(line.chars().count().saturating_sub(before)).max(1));
             write!(f, "\n{:>gutter$} | {line}\n{:gutter$} | {:before$}{carets}", place.line, "", "")?;

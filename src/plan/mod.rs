@@ -17,7 +17,6 @@ pub mod sandbox;
 pub mod sockets;
 pub mod together;
 
-use std::cmp::Reverse;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -77,14 +76,6 @@ impl Plan {
     pub fn name(&self) -> &str {
         self.at.as_deref().unwrap_or(&self.tree.id)
     }
-}
-
-/// A text that is going to be shown, without these secrets.
-pub(crate) fn hide(secrets: &[String], text: &str) -> String {
-    // One may begin with another, and what is left of it would be shown.
-    let mut secrets: Vec<&String> = secrets.iter().collect();
-    secrets.sort_by_key(|secret| Reverse(secret.len()));
-    secrets.into_iter().fold(text.to_owned(), |text, secret| text.replace(secret, "(not shown)"))
 }
 
 /// What is said of a supervisor besides its engine spec.
@@ -459,10 +450,4 @@ pub enum KillMode {
 #[cfg(test)]
 mod tests {
     use super::hide;
-
-    #[test]
-    fn nothing_is_left_of_a_secret_that_begins_with_another() {
-        let secrets = ["hunter", "hunter2"].map(str::to_owned);
-        assert_eq!(hide(&secrets, "--token hunter2 --user hunter"), "--token (not shown) --user (not shown)");
-    }
 }

@@ -261,8 +261,8 @@ kinds! {
         "Health is checked again"
         "What it depends on is up.";
     SettingsRefused "settings_refused" Error
-        "Settings cannot be read"
-        "The daemon was started anew while its services run, and goes on with the settings of the one before. Mend the file: woodward settings.";
+        "A setting cannot be used"
+        "Services keep running, but alerts may not be delivered, or the daemon uses its previous settings. Find the mistake with woodward settings, fix it, and run woodward upgrade.";
     Sick "sick" Warning
         "A health check has failed"
         "Too many checks in a row, so the child is stopped and treated as after a crash.";

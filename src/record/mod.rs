@@ -505,6 +505,8 @@ impl Inner {
     }
 
     fn fact(&self, mut line: FactLine) {
+        line.text = crate::secrets::hide(&[], &line.text);
+        line.fields.values_mut().for_each(crate::secrets::hide_json);
         #[cfg(feature = "full")]
         lock(&self.tally).count(&line, clock::now());
         let mut ledger = lock(&self.ledger);

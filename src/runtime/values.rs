@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::apply::{Forecast, PathForecast, What};
+use crate::secrets::{HIDDEN, hide_value};
 use crate::tree::WrittenKey;
 
 /// A key that says something else.
@@ -54,8 +55,8 @@ fn differing(old: &Keys<'_>, new: &Keys<'_>) -> Vec<ChangedValue> {
         let (from, to) = (text(old, key), text(new, key));
         (from != to).then(|| {
             let shown = |text: String| match key.starts_with("environment.") {
-                true => "(not shown)".to_owned(),
-                false => text,
+                true => HIDDEN.to_owned(),
+                false => hide_value(key, &text),
             };
             ChangedValue { key: key.to_owned(), from: from.map(shown), to: to.map(shown) }
         })

@@ -105,7 +105,12 @@ pub const KEYS: &[Key] = &[
     key("mail_to", "", Takes::Texts("addresses"), "who is told what a person must know; empty: nobody"),
     key("mail_from", "", Takes::Text("an address"), "whose mail that is; empty: woodward at this host"),
     key("sendmail", "/usr/sbin/sendmail", Takes::File, "program that sends mail"),
-    key("smtp", "", Takes::Text("smtp://HOST:PORT, smtps://"), "mail server in place of that program"),
+    key(
+        "smtp",
+        "",
+        Takes::Text("smtp://HOST:PORT or smtp://USER@HOST:PORT?password_file=FILE; also smtps://"),
+        "mail server in place of that program",
+    ),
     key("webhook", "", Takes::Urls(1), "where the same is posted to, as JSON; empty: nowhere"),
     key("watchdog_device", "", Takes::File, "device that resets this host past the deadline; empty: none"),
     key("web_listen", "127.0.0.1:8470", Takes::Listen, "where `woodward web` listens"),
@@ -143,6 +148,11 @@ impl Key {
         format!("WOODWARD_{}", self.name.to_uppercase())
     }
 
+    /// Returns whether only alerts depend on this setting, so that services can run without it.
+    pub(super) fn is_for_alerts(&self) -> bool {
+        matches!(self.name, "mail_to" | "mail_from" | "sendmail" | "smtp" | "webhook")
+    }
+
     /// Whether it takes this; else why not, the part behind `KEY: `.
     pub fn check(&self, text: &str) -> Result<(), String> {
         let allowed = |why: String| Err(format!("{why}; allowed: {}", self.takes.allowed()));
@@ -161,7 +171,7 @@ impl Key {
             Takes::Listen => allowed(format!("\"{text}\" is no address with a port")),
             Takes::Urls(most) => {
                 let urls = urls(text);
-                match urls.iter().find_map(|url| wrong_url(url)) {
+                match urls.iter().find_map(|url| wrong_url(url, self.is_for_alerts())) {
                     Some(why) => allowed(why),
                     None if urls.len() > most => allowed(format!("{} are too many", urls.len())),
                     None => Ok(()),
@@ -235,7 +245,14 @@ fn is_id(text: &str) -> bool {
 }
 
 fn urls(text: &str) -> Vec<String> {
-    let parts = text.split([',', ' ']).map(str::trim).filter(|part| !part.is_empty());
+    // A comma separates URLs, except within the path or query of a single one.
+    let is_single = text.matches("://").count() == 1
+        && text
+            .split(',')
+            .next()
+            .is_some_and(|first| first.matches('/').count() > 2 && !first.ends_with('/'));
+    let parts =
+        text.split(|c| c == ' ' || c == ',' && !is_single).map(str::trim).filter(|part| !part.is_empty());
     let as_asked = |part: &str| {
         let bare = part.trim_end_matches('/');
         // Behind a path the slash belongs to it: some servers know the one and not the other.
@@ -245,16 +262,19 @@ fn urls(text: &str) -> Vec<String> {
     parts.map(as_asked).collect()
 }
 
-/// What is wrong with an address of the web.
-fn wrong_url(url: &str) -> Option<String> {
-    let rest = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
-    match rest {
-        None => Some(format!("\"{url}\" begins with neither http:// nor https://")),
-        Some(rest) if rest.is_empty() || rest.starts_with([':', '/']) => {
-            Some(format!("\"{url}\" names no host"))
-        }
-        Some(rest) if rest.contains('@') => Some(format!("\"{url}\" has a user in it, which is not read")),
-        Some(_) => None,
+/// Returns what is wrong with a URL. A webhook may have a user and password, and its scheme may be in capitals.
+fn wrong_url(url: &str, is_webhook: bool) -> Option<String> {
+    let (scheme, rest) = url.split_once("://").unwrap_or_default();
+    let scheme = if is_webhook { scheme.to_ascii_lowercase() } else { scheme.to_owned() };
+    let url = crate::secrets::hide_webhook(url);
+    if !matches!(&*scheme, "http" | "https") {
+        Some(format!("\"{url}\" does not start with http:// or https://"))
+    } else if rest.is_empty() || rest.starts_with([':', '/']) {
+        Some(format!("\"{url}\" has no host"))
+    } else if rest.contains('@') && !is_webhook {
+        Some(format!("\"{url}\" contains a user; set etcd_user and etcd_password_file instead"))
+    } else {
+        None
     }
 }
 

@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::secrets;
 pub use read::{Flag, Sources};
 
 /// The settings, typed. Sizes in bytes.
@@ -189,6 +190,20 @@ pub struct Setting {
     pub origin: String,
 }
 
+impl Setting {
+    /// Returns the setting as it may be shown, without passwords and keys.
+    pub(crate) fn masked(self) -> Setting {
+        let value = match self.key.as_str() {
+            "webhook" => secrets::hide_webhook(&self.value),
+            "smtp" => secrets::hide_login(&self.value),
+            // Other settings name the file that holds a secret.
+            key if keys::find(key).is_some() => secrets::hide(&[], &self.value),
+            unknown => secrets::hide_value(unknown, &self.value),
+        };
+        Setting { value, ..self }
+    }
+}
+
 /// Settings that were read, each with its origin.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Loaded {
@@ -196,8 +211,15 @@ pub struct Loaded {
     pub settings: Settings,
     /// As they were written, in the order of [`keys::KEYS`].
     pub said: Vec<Setting>,
-    /// Variables of the environment that look like settings and are none: a hint each.
+    /// Warnings about environment variables that only look like settings, and about invalid alert settings.
     pub doubtful: Vec<String>,
+}
+
+impl Loaded {
+    /// Returns the warnings about invalid alert settings.
+    pub(crate) fn ignored(&self) -> impl Iterator<Item = &String> {
+        self.doubtful.iter().filter(|warning| warning.starts_with(read::IGNORED))
+    }
 }
 
 /// Settings that cannot be used: everything that is wrong with them, one a line, each with its place.

@@ -16,6 +16,31 @@ pub type Flag = (String, String);
 const OTHERS: [&str; 9] =
     ["SETTINGS", "SOCKET", "PATH", "CHILD", "GENERATION", "INCIDENT", "EPOCH", "SEQ", "GROUP"];
 
+/// Starts the warning about an alert setting that is invalid.
+pub(super) const IGNORED: &str = "ignoring an invalid alert setting: ";
+
+/// What is wrong with the settings.
+#[derive(Default)]
+struct Problems {
+    fatal: Vec<String>,
+    /// Invalid alert settings. They are reported, but they do not keep services from starting.
+    ignored: Vec<String>,
+}
+
+impl Problems {
+    fn push(&mut self, error: String) {
+        self.fatal.push(error);
+    }
+
+    fn invalid(&mut self, key: &str, place: &str, why: &str) {
+        if keys::find(key).is_some_and(keys::Key::is_for_alerts) {
+            self.ignored.push(format!("{IGNORED}{place}: {why}"));
+        } else {
+            self.push(format!("{place}: error: {why}"));
+        }
+    }
+}
+
 /// Where settings are looked for.
 #[derive(Clone, Debug, Default)]
 pub struct Sources {
@@ -45,20 +70,21 @@ impl Sources {
 
     /// The layers, lowest first, and hints about variables that are no settings though they look like it.
     pub(super) fn layers(&self, flags: &[Flag]) -> Result<(Vec<Layer>, Vec<String>), Refused> {
-        let mut wrong = Vec::new();
+        let mut wrong = Problems::default();
         let mut layers = vec![defaults()];
         layers.extend(self.read_files(&mut wrong));
-        let (environment, doubtful) = self.environment(&mut wrong);
+        let (environment, mut doubtful) = self.environment(&mut wrong);
         layers.extend([environment, of_flags(flags, &mut wrong)]);
-        if wrong.is_empty() { Ok((layers, doubtful)) } else { Err(Refused(wrong)) }
+        doubtful.extend(wrong.ignored);
+        if wrong.fatal.is_empty() { Ok((layers, doubtful)) } else { Err(Refused(wrong.fatal)) }
     }
 
     #[cfg(not(feature = "config"))]
-    fn read_files(&self, wrong: &mut Vec<String>) -> Vec<Layer> {
+    fn read_files(&self, wrong: &mut Problems) -> Vec<Layer> {
         let drop_ins = |file: &PathBuf| file.with_extension("toml.d").is_dir();
         let there = |file: &&PathBuf| self.named.is_some() || file.exists() || drop_ins(file);
         let files = self.named.as_ref().map_or(self.files.as_slice(), std::slice::from_ref);
-        wrong.extend(files.iter().filter(there).map(|file| {
+        wrong.fatal.extend(files.iter().filter(there).map(|file| {
             format!(
                 "{}: this build of woodward reads no files of settings: WOODWARD_*, or --set",
                 file.display()
@@ -68,7 +94,7 @@ impl Sources {
     }
 
     #[cfg(feature = "config")]
-    fn read_files(&self, wrong: &mut Vec<String>) -> Vec<Layer> {
+    fn read_files(&self, wrong: &mut Problems) -> Vec<Layer> {
         let mut layers = Vec::new();
         for file in self.named.as_ref().map_or(self.files.as_slice(), std::slice::from_ref) {
             layers.extend(of_file(file, self.named.is_some(), wrong));
@@ -83,7 +109,7 @@ impl Sources {
         layers
     }
 
-    fn environment(&self, wrong: &mut Vec<String>) -> (Layer, Vec<String>) {
+    fn environment(&self, wrong: &mut Problems) -> (Layer, Vec<String>) {
         let (mut layer, mut doubtful) = (Layer::default(), Vec::new());
         for (name, value) in &self.environment {
             let Some(rest) = name.strip_prefix("WOODWARD_") else { continue };
@@ -96,7 +122,7 @@ impl Sources {
             };
             match key.check(value) {
                 Ok(()) => layer.0.push(setting(key.name, value, name)),
-                Err(why) => wrong.push(format!("{name}: error: {why}")),
+                Err(why) => wrong.invalid(key.name, name, &why),
             }
         }
         (layer, doubtful)
@@ -112,13 +138,14 @@ fn setting(key: &str, value: &str, origin: &str) -> Setting {
     Setting { key: key.to_owned(), value: value.to_owned(), origin: origin.to_owned() }
 }
 
-fn of_flags(flags: &[Flag], wrong: &mut Vec<String>) -> Layer {
+fn of_flags(flags: &[Flag], wrong: &mut Problems) -> Layer {
     let mut layer = Layer::default();
     for (name, value) in flags {
+        let flag = || format!("--set {name}={}", setting(name, value, "").masked().value);
         match keys::find(name).map(|key| key.check(value)) {
             Some(Ok(())) => layer.0.push(setting(name, value, "--set")),
-            Some(Err(why)) => wrong.push(format!("--set {name}={value}: error: {why}")),
-            None => wrong.push(format!("--set {name}={value}: error: {}", unknown(name))),
+            Some(Err(why)) => wrong.invalid(name, &flag(), &why),
+            None => wrong.invalid(name, &flag(), &unknown(name)),
         }
     }
     layer
@@ -133,7 +160,7 @@ fn unknown(name: &str) -> String {
 
 /// The values of one file; `None`: it is not there.
 #[cfg(feature = "config")]
-fn of_file(file: &std::path::Path, must_be_there: bool, wrong: &mut Vec<String>) -> Option<Layer> {
+fn of_file(file: &std::path::Path, must_be_there: bool, wrong: &mut Problems) -> Option<Layer> {
     use toml::de::{DeTable, DeValue};
 
     let name = file.display();
@@ -199,7 +226,7 @@ fn of_file(file: &std::path::Path, must_be_there: bool, wrong: &mut Vec<String>)
         });
         match value {
             Ok(value) => layer.0.push(setting(key, &value, &format!("{name}:{line}"))),
-            Err(why) => wrong.push(format!("{name}:{line}:{column}: error: {why}")),
+            Err(why) => wrong.invalid(key, &format!("{name}:{line}:{column}"), &why),
         }
     }
     Some(layer)

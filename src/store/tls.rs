@@ -20,8 +20,12 @@ impl Files {
     /// All that are read.
     pub(crate) fn all(&self) -> Vec<PathBuf> {
         let named = [&self.ca, &self.certificate, &self.key].into_iter().flatten().cloned();
-        let trusted = TRUSTED.iter().filter(|_| self.ca.is_none()).map(PathBuf::from);
-        named.chain(trusted).collect()
+        #[cfg(feature = "tls")]
+        let named = {
+            let system = self.ca.is_none().then(openssl_probe::probe).into_iter();
+            named.chain(system.flat_map(|system| system.cert_file.into_iter().chain(system.cert_dir)))
+        };
+        named.collect()
     }
 }
 
@@ -40,17 +44,13 @@ pub enum TlsError {
     #[error("cannot show a certificate: certificate and key are needed, and only one is named")]
     Half,
     /// Nobody is named whom to trust, and the system names nobody.
-    #[error("cannot trust anybody: no certificates of authorities were found on this system")]
+    #[error("cannot find any CA certificates: install the package ca-certificates, or set SSL_CERT_FILE")]
     Nobody,
     /// It was left out when this program was built.
     #[cfg(not(feature = "tls"))]
     #[error("cannot use https: this woodward was built without the feature tls")]
     LeftOut,
 }
-
-/// Where systems keep the certificates they trust.
-const TRUSTED: [&str; 3] =
-    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
 #[cfg(feature = "tls")]
 pub(crate) mod real {
@@ -74,7 +74,7 @@ pub(crate) mod real {
         SignatureScheme,
     };
 
-    use super::{Files, Path, TRUSTED, TlsError};
+    use super::{Files, Path, TlsError};
     use crate::diagnostic::encoding;
     use crate::settings;
 
@@ -101,8 +101,8 @@ pub(crate) mod real {
                     }
                 }
                 None => {
-                    let found = TRUSTED.iter().find_map(|file| certificates(Path::new(file)).ok());
-                    roots.add_parsable_certificates(found.ok_or(TlsError::Nobody)?);
+                    // It knows where each distribution keeps them, and honours SSL_CERT_FILE and SSL_CERT_DIR.
+                    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
                 }
             }
             let provider = Arc::new(ring::default_provider());

@@ -229,6 +229,7 @@ pub fn is_secret_name(name: &str) -> bool {
     ["secret", "password", "passwd", "credential", "token", "api_key", "private_key"]
         .iter()
         .any(|word| name.contains(word))
+        || crate::secrets::names_a_secret(&name)
 }
 
 fn warn_if_everybody_may_read(

@@ -64,7 +64,7 @@ pub use written_keys::WrittenKey as Said;
 #[cfg(feature = "full")]
 pub(crate) use environment::is_secret_name;
 
-use crate::plan::hide;
+use crate::secrets::{hide, hide_known, names_a_secret};
 use decode::At;
 use environment::Says;
 use expand::{Level, Reader};
@@ -205,11 +205,17 @@ fn read_into(mut vars: Variables, path: &Path, options: &Options, tell: bool) ->
     plan.iter_mut().for_each(Plan::bind);
     let mut written = written.unwrap_or_default();
     let (_, mut diagnostics) = std::mem::take(&mut vars.report).finish();
-    let messages = diagnostics.iter_mut().map(|diagnostic| &mut diagnostic.message);
-    let values = written.iter_mut().map(|key| &mut key.value);
-    let known_values = known.iter_mut().map(|known| &mut known.value);
-    let secrets = vars.used_secrets();
-    messages.chain(values).chain(known_values).for_each(|text| *text = hide(&secrets, text));
+    let mut secrets = vars.used_secrets();
+    for variable in known.iter().filter(|known| names_a_secret(&known.name)) {
+        let text =
+            variable.value.parse().ok().and_then(|value: toml::Value| value.as_str().map(str::to_owned));
+        // A short value would be found in every text.
+        secrets.extend(text.filter(|text| text.len() >= 4));
+    }
+    diagnostics.iter_mut().for_each(|diagnostic| diagnostic.message = hide(&secrets, &diagnostic.message));
+    known.iter_mut().for_each(|known| known.value = hide(&secrets, &known.value));
+    // `apply` compares these values, and must notice a new password in a URL.
+    written.iter_mut().for_each(|key| key.value = hide_known(&secrets, &key.value));
     if let Some(plan) = &mut plan {
         plan.secrets = secrets;
     }

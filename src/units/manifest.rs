@@ -127,6 +127,7 @@ pub fn files(plan: &Plan, options: &Options, rendering: &Rendering) -> Vec<File>
             let secret = |name: &String| worker.secret_names.contains(name);
             worker.environment.iter().filter(move |(name, _)| secret(name)).map(|(_, value)| value.as_str())
         })
+        .chain(plan.secrets.iter().map(String::as_str))
         // Shorter ones would be found in every text, and hide nothing.
         .filter(|value| value.len() >= 4);
     let secrets = Sought::of(
@@ -137,7 +138,7 @@ pub fn files(plan: &Plan, options: &Options, rendering: &Rendering) -> Vec<File>
         .iter()
         .map(|unit| {
             let text = marked(&plan.tree.id, options, unit);
-            let mode = if secrets.are_in(&text) { 0o600 } else { 0o644 };
+            let mode = if secrets.are_in(&text) || crate::secrets::are_in(&text) { 0o600 } else { 0o644 };
             File { name: unit.name.clone(), path: unit.path.clone(), text, mode }
         })
         .collect()

@@ -5,6 +5,7 @@ mod asking;
 mod first_day;
 mod guarantees;
 mod refusing;
+mod secrets;
 
 use std::process::Output;
 

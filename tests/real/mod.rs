@@ -1,5 +1,6 @@
 //! woodward together with other installed software. These tests need root and `make needs`.
 
+mod alerts;
 mod api;
 mod top;
 mod vm;

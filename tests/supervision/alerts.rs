@@ -186,14 +186,42 @@ fn what_a_mail_server_has_not_taken_when_the_daemon_dies_the_next_one_sends() {
 }
 
 #[test]
-fn an_address_that_no_mail_server_takes_is_said_at_the_start() {
-    let (mail, _mails) = server(smtp);
+fn a_broken_alert_setting_is_reported_and_services_start() {
+    for (settings, report) in [
+        (
+            "mail_to = \"ops\"\nsmtp = \"smtp://127.0.0.1:1\"",
+            "email alerts are disabled: cannot use smtp: ops: ",
+        ),
+        ("mail_to = \"o@s\"\nsmtp = \"smtp://o@127.0.0.1:1?password_file=/missing\"", "password in /missing"),
+        ("mail_to = \"o@s\"\nsendmail = \"/missing\"", "cannot use sendmail: /missing does not exist"),
+        ("webhook = \"localhost/hook\"", "ignoring an invalid alert setting: "),
+        ("webhook = \"http://localhost:port/\"", "webhook alerts are disabled: "),
+        ("webhook = \"https://127.0.0.1:1/\"", "cannot find any CA certificates"),
+    ] {
+        let mut bed = Bed::new();
+        bed.settings(settings);
+        bed.write("tree.toml", TREE);
+        bed.run_with(&["tree.toml"], |command| {
+            command.env("SSL_CERT_FILE", "/missing").env_remove("SSL_CERT_DIR")
+        });
+        bed.wait_until_up();
+        bed.wait(report, |bed| bed.output().contains(report) && bed.ask(&["events"]).contains(report));
+        bed.stop();
+    }
+}
+
+#[test]
+fn the_webhook_works_when_the_mail_settings_are_broken() {
+    let (hook, hooks) = server(http);
     let mut bed = Bed::new();
-    bed.settings(&format!("mail_to = \"ops\"\nsmtp = \"smtp://127.0.0.1:{mail}\"\n"));
+    bed.settings(&format!(
+        "mail_to = \"o@s\"\nsmtp = \"localhost:25\"\nwebhook = \"http://127.0.0.1:{hook}\""
+    ));
     bed.write("tree.toml", TREE);
+    bed.write("bad", "");
     bed.run(&["tree.toml"]);
-    assert_eq!(bed.wait_for_the_end().code(), Some(78));
-    assert!(bed.output().contains("cannot use smtp: ops: "), "{}", bed.output());
+    assert!(heard(&hooks, "the webhook").contains("t gave up"));
+    assert_eq!(bed.wait_for_the_end().code(), Some(1));
 }
 
 #[test]

@@ -13,6 +13,7 @@ use crate::plan::outline;
 use crate::plan::patience::{self, Patience};
 use crate::plan::{Plan, Probe, WorkerPlan};
 use crate::record::format;
+use crate::secrets::{hide, hide_arguments, hide_value};
 use crate::tree::Known;
 
 /// Columns in front of the ids.
@@ -67,10 +68,9 @@ impl Drawing<'_> {
         let left = format!("{}: {}, then {}", self.plan.tree.id, flags(root), then(root.exhausted));
         let shown = |known: &&Known| !known.in_file || (known.literal && known.value.parse::<i64>().is_ok());
         let origin = |known: &Known| if known.in_file { "file".to_owned() } else { known.origin.clone() };
-        let right = variables
-            .iter()
-            .filter(shown)
-            .map(|known| format!("{} = {} ({})", known.name, known.value, origin(known)));
+        let right = variables.iter().filter(shown).map(|known| {
+            format!("{} = {} ({})", known.name, hide_value(&known.name, &known.value), origin(known))
+        });
         let right = right.collect::<Vec<_>>().join(", ");
         let gap = WIDTH.saturating_sub(width(&left) + width(&right));
         if right.is_empty() {
@@ -123,7 +123,7 @@ impl Drawing<'_> {
             match &child.kind {
                 Kind::Worker(_) => {
                     let worker = self.worker(child);
-                    let (ready, within) = (ready_when(worker, child), within(child));
+                    let (ready, within) = (ready_when(worker, child, &self.plan.secrets), within(child));
                     self.row([&wave, &child.id, &ready, &within, &drags], depth);
                     if let Some(patience) = patience::of(supervisor, child) {
                         self.patience.entry(patience).or_default().push(child_path);
@@ -277,20 +277,20 @@ fn drags(supervisor: &Supervisor, group: &[usize], at: usize, path: &str) -> Str
     text
 }
 
-fn ready_when(worker: Option<&WorkerPlan>, child: &Child) -> String {
+fn ready_when(worker: Option<&WorkerPlan>, child: &Child, secrets: &[String]) -> String {
     let Kind::Worker(spec) = &child.kind else { return String::new() };
     if spec.oneshot {
         return "ended well".to_owned();
     }
     let mut text = match worker.and_then(|worker| worker.ready.as_ref()) {
         None => "executed".to_owned(),
-        Some(Probe::Log(text)) => format!("log \"{text}\""),
+        Some(Probe::Log(text)) => format!("log \"{}\"", hide(secrets, text)),
         Some(Probe::Tcp(address)) => format!("tcp {}", port(address)),
         Some(Probe::Corbaloc(address)) => format!("corbaloc {}", port(address)),
-        Some(Probe::Http { url, .. }) => format!("http {}", url.trim_start_matches("http://")),
+        Some(Probe::Http { url, .. }) => format!("http {}", hide(secrets, url).trim_start_matches("http://")),
         Some(Probe::Unix(path)) => format!("unix {}", path.display()),
         Some(Probe::File { path, .. }) => format!("file {}", path.display()),
-        Some(Probe::Exec(command)) => format!("exec {}", command.join(" ")),
+        Some(Probe::Exec(command)) => format!("exec {}", hide_arguments(secrets, command).join(" ")),
         Some(Probe::Notify) => "notify".to_owned(),
         Some(Probe::Fd(number)) => format!("newline on {number}"),
     };

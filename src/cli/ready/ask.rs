@@ -7,9 +7,10 @@ use tokio::sync::Notify;
 
 use crate::os::clock;
 use crate::os::sidecar::{self, Manager, Process};
-use crate::plan::{Probe, hide};
+use crate::plan::Probe;
 use crate::record::format::span;
 use crate::runtime::readiness::{self, ATTEMPT_TIMEOUT, COMMAND_TIMEOUT, FileStamp, NotReady, until};
+use crate::secrets::hide;
 
 /// Two stamps of the same moment differ by so much: the kernel counts births in hundredths of a second, and stamps of
 /// files in ticks.

@@ -19,11 +19,12 @@ use std::time::Duration;
 
 use super::ask::{Asking, ask};
 use crate::os::{clock, pressure, sidecar};
-use crate::plan::{Check, Health, hide};
+use crate::plan::{Check, Health};
 use crate::report::say;
 use crate::runtime::health::watch::{Moment, Todo, Watch};
 use crate::runtime::health::{LATE_AFTER, told};
 use crate::runtime::readiness::{LastLook, NotReady, still_fresh};
+use crate::secrets::hide;
 use crate::units::readiness::RELIES_ON;
 
 /// So much later than this process systemd finds a hang itself.

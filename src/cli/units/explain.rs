@@ -14,6 +14,7 @@ use super::asked::Asked;
 use super::place::Place;
 use super::search_path::Named;
 use crate::report::{self, Code, Failure, say};
+use crate::secrets::hide;
 use crate::tree::WrittenKey;
 use crate::units::explain::{Explained, Origin, explain};
 use crate::units::model::Why;
@@ -56,7 +57,7 @@ pub struct Args {
 struct Row<'e> {
     section: &'e str,
     key: &'e str,
-    value: &'e str,
+    value: String,
     file: &'e str,
     line: u32,
     origin: &'static str,
@@ -216,7 +217,7 @@ fn text(lines: &[Explained], written: &[WrittenKey]) -> String {
             last = head;
         }
         let missing = matches!(line.origin, Origin::Missing(_));
-        out += &format!("{}{}={}\n", if missing { "# " } else { "" }, line.key, line.value);
+        out += &format!("{}{}={}\n", if missing { "# " } else { "" }, line.key, hide(&[], &line.value));
         for text in wrap(&words(line, written), WIDTH - 4) {
             out += &format!("{}{text}\n", blanks(4));
         }
@@ -255,7 +256,7 @@ fn row<'e>(line: &'e Explained, written: &[WrittenKey]) -> Row<'e> {
     Row {
         section: &line.section,
         key: &line.key,
-        value: &line.value,
+        value: hide(&[], &line.value),
         file: &line.file,
         line: line.line,
         origin,

@@ -43,7 +43,7 @@ struct Row<'f> {
     column: Option<u32>,
     message: &'f str,
     hint: Option<&'f str>,
-    text: Option<&'f str>,
+    text: Option<String>,
 }
 
 /// Does it.
@@ -100,7 +100,7 @@ fn row(finding: &Finding) -> Row<'_> {
         column: place.map(|place| place.column),
         message: &finding.said.message,
         hint: finding.said.hint.as_deref(),
-        text: finding.said.excerpt.as_ref().map(|(line, _)| &**line),
+        text: finding.said.excerpt.as_ref().map(|(line, _)| crate::secrets::hide_in_place(line)),
     }
 }
 

@@ -30,9 +30,10 @@ use super::running_plan::WorkerRef;
 use super::view::{Failure, HealthRecord};
 use super::worker::{WorkerEvent, WorkerState, ask_once};
 use crate::os::clock;
-use crate::plan::{Check, Health, hide};
+use crate::plan::{Check, Health};
 use crate::record::fact;
 use crate::record::format::rfc3339;
+use crate::secrets::hide;
 use schedule::Schedule;
 use watch::{Moment, Todo, Watch};
 

@@ -9,11 +9,11 @@ use super::super::sockets;
 use super::super::worker::StartError;
 use super::Kernel;
 use crate::os::clock;
-use crate::plan::hide;
 use crate::record::fact::{Extras, FactContext, FactLine};
 use crate::record::format::is_within;
 use crate::record::kinds::FactKind;
 use crate::runtime::running_plan::RunningPlan;
+use crate::secrets::hide;
 
 /// A fact that is still to be put into words, and when it happened.
 pub(super) struct Untold {

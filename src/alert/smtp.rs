@@ -1,0 +1,269 @@
+//! Sends alerts through a mail server.
+//!
+//! The setting `smtp` is a URL: `smtp[s]://[USER[:PASSWORD]@]HOST[:PORT][/HELO-NAME][?tls=POLICY&password_file=FILE]`.
+
+use std::path::PathBuf;
+
+use lettre::address::Envelope;
+use lettre::transport::smtp::authentication::Credentials;
+use lettre::transport::smtp::client::{Tls, TlsParameters};
+use lettre::transport::smtp::extension::ClientId;
+use lettre::{AsyncSmtpTransport, AsyncTransport, Tokio1Executor};
+use tokio::task::spawn_blocking;
+
+use super::address::Address;
+use super::notification::Notification;
+use super::{Miss, Settings};
+use crate::os::clock;
+use crate::settings;
+
+/// A mail server, and how to log in to it.
+#[derive(Clone)]
+pub(super) struct Server {
+    host: String,
+    port: u16,
+    hello: Option<String>,
+    encryption: Encryption,
+    login: Option<(String, Password)>,
+}
+
+#[derive(Clone)]
+enum Password {
+    Given(String),
+    /// The first line of this file. It is read for each delivery, so the password can change while the daemon runs.
+    File(PathBuf),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Encryption {
+    /// TLS from the first byte.
+    Implicit,
+    /// STARTTLS, or no delivery.
+    Required,
+    /// STARTTLS if the server offers it.
+    Opportunistic,
+    /// STARTTLS if the server offers it, with any certificate. Mail servers talk to each other this way, and many have a
+    /// self-signed certificate. It is never used with a login.
+    Unverified,
+    Off,
+}
+
+impl Server {
+    /// Parses the setting `smtp`, and checks that the addresses in `settings` are fit for a mail server.
+    pub(super) fn new(url: &str, settings: &Settings) -> Result<Server, String> {
+        let address = Address::parse(url, ["smtp", "smtps"])?;
+        let (mut policy, mut password) = (None, address.password.clone().map(Password::Given));
+        for (name, value) in address.url.query_pairs() {
+            match &*name {
+                "tls" => policy = Some(value),
+                "password_file" if password.is_some() => {
+                    return Err("it has both a password and a password_file".to_owned());
+                }
+                "password_file" if value.starts_with('/') => {
+                    password = Some(Password::File((&*value).into()))
+                }
+                "password_file" => return Err("password_file is not an absolute path".to_owned()),
+                _ => return Err("it has an unknown option; the options are tls and password_file".to_owned()),
+            }
+        }
+        let login = match (address.user.clone(), password) {
+            (None, Some(_)) => return Err("it has a password but no user, as in smtp://USER@HOST".to_owned()),
+            (user, password) => user.zip(password),
+        };
+        let (encryption, port) = match policy.as_deref() {
+            _ if address.url.scheme() == "smtps" => (Encryption::Implicit, 465),
+            None if login.is_none() => (Encryption::Unverified, 25),
+            None if address.is_loopback() => (Encryption::Opportunistic, 25),
+            None => (Encryption::Required, 25),
+            Some("required") => (Encryption::Required, 587),
+            Some("opportunistic") => (Encryption::Opportunistic, 587),
+            Some("off") => (Encryption::Off, 25),
+            Some(_) => return Err("tls must be required, opportunistic or off".to_owned()),
+        };
+        for mailbox in settings.to.iter().chain(&settings.from) {
+            bare(mailbox)
+                .map_err(|why| format!("{why}: a mail server needs addresses of the form NAME@HOST"))?;
+        }
+        let hello = Some(address.url.path().trim_matches('/').to_owned()).filter(|name| !name.is_empty());
+        Ok(Server { port: address.url.port().unwrap_or(port), host: address.host, hello, encryption, login })
+    }
+
+    /// Reads the password and the system's CA certificates, so it may block.
+    pub(super) fn transport(&self) -> Result<AsyncSmtpTransport<Tokio1Executor>, String> {
+        let parameters = || {
+            let builder = TlsParameters::builder(self.host.clone());
+            let builder = builder.dangerous_accept_invalid_certs(self.encryption == Encryption::Unverified);
+            builder.build().map_err(|error| error.to_string())
+        };
+        let tls = match self.encryption {
+            Encryption::Implicit => Tls::Wrapper(parameters()?),
+            Encryption::Required => Tls::Required(parameters()?),
+            Encryption::Opportunistic | Encryption::Unverified => Tls::Opportunistic(parameters()?),
+            Encryption::Off => Tls::None,
+        };
+        let mut builder =
+            AsyncSmtpTransport::<Tokio1Executor>::builder_dangerous(&self.host).port(self.port).tls(tls);
+        if let Some(name) = &self.hello {
+            builder = builder.hello_name(ClientId::Domain(name.clone()));
+        }
+        if let Some((user, password)) = &self.login {
+            builder = builder.credentials(Credentials::new(user.clone(), password.read()?));
+        }
+        Ok(builder.build())
+    }
+
+    /// Adds a remedy to the errors that the TLS policy causes.
+    fn explain(&self, error: &lettre::transport::smtp::Error) -> String {
+        let why = error.to_string();
+        match self.encryption {
+            Encryption::Required if why.contains("STARTTLS is not supported") => {
+                "the server does not offer STARTTLS; to use it without encryption, set tls=off in the smtp URL"
+                    .to_owned()
+            }
+            _ if why.contains("certificate") => {
+                format!("{why}; add the server's CA to the system's certificates, or name it in SSL_CERT_FILE")
+            }
+            _ => why,
+        }
+    }
+}
+
+impl Password {
+    fn read(&self) -> Result<String, String> {
+        match self {
+            Password::Given(password) => Ok(password.clone()),
+            Password::File(file) => {
+                let cannot = |why: String| format!("cannot read the password in {}: {why}", file.display());
+                let text = settings::file::text(file).map_err(|error| cannot(error.to_string()))?;
+                let line = text.lines().next().filter(|line| !line.is_empty());
+                line.map(str::to_owned).ok_or_else(|| cannot("the first line is empty".to_owned()))
+            }
+        }
+    }
+}
+
+/// `Operators <ops@site>`: the name is for people, in the head.
+fn bare(text: &str) -> Result<lettre::Address, String> {
+    let bare = text.rsplit_once('<').map_or(text, |(_, rest)| rest);
+    bare.trim().trim_end_matches('>').parse().map_err(|error| format!("{text}: {error}"))
+}
+
+/// The sender if none is set. A node may have a name that no host can have: no server takes a mail from there.
+fn woodward_at(node: &str) -> String {
+    let host: String =
+        node.chars().map(|c| if c.is_ascii_alphanumeric() || c == '.' { c } else { '-' }).collect();
+    let labels = host.split('.').map(|label| label.trim_matches('-')).filter(|label| !label.is_empty());
+    let address = format!("woodward@{}", labels.collect::<Vec<_>>().join("."));
+    if bare(&address).is_ok() { address } else { "woodward@localhost".to_owned() }
+}
+
+/// Sends a mail to all it has not reached. If a server refuses it, each address is tried alone: one that is unknown, or whose
+/// mailbox is full, keeps the message from no other.
+pub(super) async fn send(
+    server: &Server,
+    me: &Settings,
+    notification: &Notification,
+    reached: &mut Vec<String>,
+) -> Result<(), Miss> {
+    let from = me.from.clone().unwrap_or_else(|| woodward_at(&me.node));
+    let to: Result<Vec<lettre::Address>, String> = me.to.iter().map(|to| bare(to)).collect();
+    let mut to = to.map_err(Miss::Refused)?;
+    to.retain(|to| !reached.iter().any(|known| **known == *to.to_string()));
+    let sender = bare(&from).map_err(Miss::Refused)?;
+    // `sendmail` adds these; a server need not, and others on the way refuse a mail without them.
+    let head = stamps(clock::wall(), &me.node, sender.domain());
+    let text = (head + &notification.mail(&me.to, Some(&from))).replace('\n', "\r\n");
+    let envelope = |to: Vec<lettre::Address>| {
+        Envelope::new(Some(sender.clone()), to).map_err(|error| Miss::Refused(error.to_string()))
+    };
+    let copy = server.clone();
+    let transport = spawn_blocking(move || copy.transport()).await;
+    let transport = transport.map_err(|error| Miss::Away(error.to_string()))?.map_err(Miss::Away)?;
+    let refusal = match transport.send_raw(&envelope(to.clone())?, text.as_bytes()).await {
+        Ok(_) => return Ok(()),
+        Err(error) if error.is_permanent() || error.is_transient() => error,
+        Err(error) => return Err(Miss::Away(server.explain(&error))),
+    };
+    let mut later = refusal.is_transient().then(|| refusal.to_string());
+    if to.len() > 1 {
+        later = None;
+        for address in to {
+            match transport.send_raw(&envelope(vec![address.clone()])?, text.as_bytes()).await {
+                Ok(_) => reached.push(address.to_string()),
+                Err(why) if why.is_permanent() => tracing::warn!(%address, %why, "cannot deliver a message"),
+                Err(why) => later = Some(format!("{address}: {why}")),
+            }
+        }
+    }
+    match later {
+        None if !reached.is_empty() => Ok(()),
+        later => Err(Miss::Refused(later.unwrap_or_else(|| refusal.to_string()))),
+    }
+}
+
+/// When a mail was written, and what no other one is called.
+fn stamps(at: u64, node: &str, domain: &str) -> String {
+    const MONTHS: [&str; 12] =
+        ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
+    let now = crate::record::format::rfc3339(at);
+    let month = now[5..7].parse().ok().and_then(|month: usize| MONTHS.get(month.checked_sub(1)?));
+    let date = format!("{} {} {} {} +0000", &now[8..10], month.unwrap_or(&"Jan"), &now[..4], &now[11..19]);
+    let node: String = node.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
+    format!("Date: {date}\nMessage-ID: <{at}.{}.{node}@{domain}>\n", std::process::id())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn server(url: &str) -> Result<Server, String> {
+        Server::new(url, &Settings::default())
+    }
+
+    #[test]
+    fn a_login_needs_tls_except_on_loopback_or_by_request() {
+        for (url, encryption, port) in [
+            ("smtp://ops:word@mail.test:587", Encryption::Required, 587),
+            ("smtp://ops@mail.test?password_file=/etc/word", Encryption::Required, 25),
+            ("smtp://ops:word@localhost.mail.test", Encryption::Required, 25),
+            ("smtp://ops:word@localhost", Encryption::Opportunistic, 25),
+            ("smtp://ops:word@[::1]:2525", Encryption::Opportunistic, 2525),
+            ("smtp://ops:word@mail.test?tls=off", Encryption::Off, 25),
+            ("smtp://mail.test", Encryption::Unverified, 25),
+            ("smtp://mail.test?tls=required", Encryption::Required, 587),
+            ("SMTPS://ops:word@mail.test", Encryption::Implicit, 465),
+        ] {
+            assert_eq!(
+                server(url).map(|server| (server.encryption, server.port)),
+                Ok((encryption, port)),
+                "{url}"
+            );
+        }
+    }
+
+    #[test]
+    fn errors_do_not_quote_the_password() {
+        for url in
+            ["mail.test:25", "smtp://ops:hu/sh@mail.test", "smtp://ops:1?hush@mail.test", "smtp://:hush@m"]
+        {
+            let why = server(url).map(drop).expect_err(url);
+            assert!(!why.contains("hu"), "{why}");
+        }
+    }
+
+    #[test]
+    fn the_sender_that_nobody_has_set_is_one_that_a_mail_server_takes() {
+        let long = "n".repeat(300);
+        for (node, host) in [
+            ("gas01.site.test", "gas01.site.test"),
+            ("gas_01", "gas-01"),
+            ("Ofen 3 (Süd)", "Ofen-3--S-d"),
+            ("-.ö", "localhost"),
+            (&long, "localhost"),
+        ] {
+            let sender = woodward_at(node);
+            assert_eq!(sender, format!("woodward@{host}"));
+            assert!(bare(&sender).is_ok(), "{sender}");
+        }
+    }
+}

@@ -1,0 +1,385 @@
+//! Masks secrets in text that is about to be shown.
+//!
+//! A secret is either *known*, because it came from an environment file or from a variable with a secret name, or it is
+//! recognised by its form:
+//!
+//! | form | example |
+//! |---|---|
+//! | the password of a URL or DSN | `postgres://app:SECRET@db/shop`, `app:SECRET@tcp(db)/shop` |
+//! | an assignment to a secret name | `PGPASSWORD=SECRET`, `?api_key=SECRET`, `password = "SECRET"` |
+//! | the value of an option with a secret name | `--password SECRET`, `--token=SECRET` |
+//! | a header | `Authorization: SECRET`, `X-Api-Key: SECRET` |
+//!
+//! Secrets of a recognised form are masked where they are, not wherever the same letters occur. Otherwise the mask of
+//! `postgres://postgres:postgres@db` would give the password away.
+
+use std::ops::Range;
+
+use serde_json::Value;
+
+/// What is shown in place of a secret.
+pub(crate) const HIDDEN: &str = "(not shown)";
+
+/// Quotes the arguments of a command while they are searched as one text. No argument can contain it.
+const ARGUMENT_QUOTE: char = '\0';
+const QUOTES: [char; 3] = ['"', '\'', ARGUMENT_QUOTE];
+
+/// Returns `text` with the `known` secrets and all secrets of a recognised form masked.
+pub(crate) fn hide(known: &[String], text: &str) -> String {
+    replace(text, [occurrences(known, text), find(text)].concat(), |_| HIDDEN.to_owned())
+}
+
+/// Masks only the `known` secrets, for values that are still to be compared. They pass through [`hide`] before they are shown.
+pub(crate) fn hide_known(known: &[String], text: &str) -> String {
+    replace(text, occurrences(known, text), |_| HIDDEN.to_owned())
+}
+
+/// Masks a command, in which one argument can mark the next one as a secret.
+pub(crate) fn hide_arguments(known: &[String], arguments: &[String]) -> Vec<String> {
+    let hidden = hide(known, &quote_arguments(arguments));
+    hidden.split(ARGUMENT_QUOTE).skip(1).step_by(2).map(str::to_owned).collect()
+}
+
+/// Masks the value of a variable or key: all of it if the name is that of a secret.
+pub(crate) fn hide_value(name: &str, value: &str) -> String {
+    if names_a_secret(name) { HIDDEN.to_owned() } else { hide(&[], value) }
+}
+
+/// Masks every string in a JSON value.
+pub(crate) fn hide_json(value: &mut Value) {
+    match value {
+        Value::String(text) => *text = hide(&[], text),
+        Value::Array(items) => items.iter_mut().for_each(hide_json),
+        Value::Object(fields) => fields.values_mut().for_each(hide_json),
+        Value::Null | Value::Bool(_) | Value::Number(_) => {}
+    }
+}
+
+/// Masks with one asterisk for each character, for a source line whose columns must stay in place.
+pub(crate) fn hide_in_place(line: &str) -> String {
+    replace(line, find(line), |secret| "*".repeat(secret.chars().count()))
+}
+
+/// Masks a URL that is a credential in itself. Chat services put the key into the path or query of a webhook.
+pub(crate) fn hide_webhook(url: &str) -> String {
+    /// Words in a path are shorter than this, and keys are longer.
+    const KEY_LENGTH: usize = 16;
+    let mut secrets = find(url);
+    let authority = url.find("://").map_or(0, |at| at + 3);
+    let mut at = authority + url[authority..].find(['/', '?']).unwrap_or(url.len() - authority);
+    for part in url[at..].split(['/', '?', '&', '=']) {
+        if part.len() >= KEY_LENGTH {
+            secrets.push(at..at + part.len());
+        }
+        at += part.len() + 1;
+    }
+    replace(url, secrets, |_| HIDDEN.to_owned())
+}
+
+/// Masks the password of a text that is meant to be one URL, however malformed it is.
+pub(crate) fn hide_login(url: &str) -> String {
+    let start = url.find("://").map_or(0, |at| at + 3);
+    let colon = url[start..].find(':').map(|offset| start + offset + 1);
+    let password =
+        colon.zip(url.rfind('@')).filter(|(start, end)| start < end).map(|(start, end)| start..end);
+    replace(url, password.into_iter().chain(find(url)).collect(), |_| HIDDEN.to_owned())
+}
+
+/// Returns the secrets of a recognised form in the arguments of a command.
+#[cfg(feature = "full")]
+pub(crate) fn in_arguments(arguments: &[impl AsRef<str>]) -> Vec<String> {
+    let text = quote_arguments(arguments);
+    find(&text).into_iter().map(|range| text[range].to_owned()).collect()
+}
+
+/// Returns whether `text` contains a secret of a recognised form.
+#[cfg(feature = "full")]
+pub(crate) fn are_in(text: &str) -> bool {
+    !find(text).is_empty()
+}
+
+/// Returns whether the value of a variable or option of this name is a secret. Only the end of the name counts, so
+/// `--password-file` and `--max-tokens` are not secrets.
+pub(crate) fn names_a_secret(name: &str) -> bool {
+    const ENDINGS: &[&str] = &[
+        "_pass",
+        "_pwd",
+        "access_key",
+        "api_key",
+        "apikey",
+        "credential",
+        "credentials",
+        "masterauth",
+        "passphrase",
+        "passwd",
+        "password",
+        "private_key",
+        "requirepass",
+        "secret",
+        "secret_key",
+        "secret_key_base",
+        "token",
+    ];
+    ENDINGS.iter().any(|ending| ends_with(name, ending))
+}
+
+/// Compares without regard to case, and takes `-` and `.` for `_`.
+fn ends_with(name: &str, ending: &str) -> bool {
+    let plain = |byte: u8| if matches!(byte, b'-' | b'.') { b'_' } else { byte.to_ascii_lowercase() };
+    name.len() >= ending.len() && name.bytes().rev().zip(ending.bytes().rev()).all(|(a, b)| plain(a) == b)
+}
+
+fn quote_arguments(arguments: &[impl AsRef<str>]) -> String {
+    let quoted = |argument: &str| format!("{ARGUMENT_QUOTE}{argument}{ARGUMENT_QUOTE} ");
+    arguments.iter().map(|argument| quoted(argument.as_ref())).collect()
+}
+
+fn occurrences(known: &[String], text: &str) -> Vec<Range<usize>> {
+    let matches =
+        known.iter().filter(|secret| !secret.is_empty()).flat_map(|secret| text.match_indices(secret));
+    matches.map(|(at, secret)| at..at + secret.len()).collect()
+}
+
+/// Replaces each run of overlapping `ranges` with its `mask`.
+fn replace(text: &str, mut ranges: Vec<Range<usize>>, mask: impl Fn(&str) -> String) -> String {
+    ranges.sort_by_key(|range| range.start);
+    ranges.dedup_by(|next, run| {
+        let overlaps = next.start < run.end;
+        if overlaps {
+            run.end = run.end.max(next.end);
+        }
+        overlaps
+    });
+    let (mut shown, mut done) = (String::with_capacity(text.len()), 0);
+    for range in ranges {
+        shown += &text[done..range.start];
+        done = range.end;
+        shown += &mask(&text[range]);
+    }
+    shown + &text[done..]
+}
+
+/// Returns where `text` has secrets of a recognised form.
+fn find(text: &str) -> Vec<Range<usize>> {
+    let mut found: Vec<Range<usize>> = Vec::new();
+    let mut at = 0;
+    while let Some(scheme) = text[at..].find("://") {
+        at += scheme + 3;
+        found.extend(url_password(text, at));
+    }
+    found.extend(text.match_indices("@tcp(").filter_map(|(end, _)| dsn_password(text, end)));
+    let is_in_name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
+    at = 0;
+    while let Some(start) = text[at..].find(is_in_name).map(|offset| at + offset) {
+        at = until(text, start, |c| !is_in_name(c));
+        if let Some(value) = named_value(text, start..at) {
+            at = value.end;
+            found.push(value);
+        }
+    }
+    found.retain(|range| {
+        let rest = &text[range.start..];
+        !range.is_empty() && !rest.starts_with(HIDDEN) && !is_reference(&text[range.clone()])
+    });
+    found
+}
+
+/// `$TOKEN`, `${env.TOKEN}` and `$(cat file)` say where a secret is and do not contain it.
+fn is_reference(value: &str) -> bool {
+    let name = value.trim_start_matches('$');
+    let is_variable = name.starts_with(|c: char| c.is_ascii_uppercase())
+        && name.chars().all(|c| c.is_ascii_uppercase() || c == '_');
+    name.len() < value.len() && (name.starts_with(['{', '(']) || is_variable)
+}
+
+/// Returns the position of the first character from `start` on that `ends` accepts, or the end of the text.
+fn until(text: &str, start: usize, ends: impl FnMut(char) -> bool) -> usize {
+    text[start..].find(ends).map_or(text.len(), |offset| start + offset)
+}
+
+/// No user name and password together are longer. The bound keeps a text full of URLs from taking quadratic time.
+const MAX_USER_INFO: usize = 4096;
+
+/// `start` is the position behind `://`.
+fn url_password(text: &str, start: usize) -> Option<Range<usize>> {
+    let mut length = 0;
+    let url = &text[start..until(text, start, |c| {
+        length += 1;
+        c.is_whitespace() || matches!(c, '"' | ARGUMENT_QUOTE) || length > MAX_USER_INFO
+    })];
+    let authority = &url[..until(url, 0, |c| matches!(c, '/' | '?' | '#'))];
+    let colon = authority.find(':').filter(|_| !authority.starts_with('['))?;
+    let end = authority.rfind('@').or_else(|| {
+        // People forget to escape `/`, `?` and `#` in a password. A port or a list of hosts would start with a digit.
+        let port = authority[colon + 1..].split([',', ';', ':', '\'']).next().unwrap_or_default();
+        let is_port = port.starts_with('$') || port.parse::<u16>().is_ok();
+        url.find('@').filter(|_| !is_port)
+    })?;
+    (colon < end).then_some(start + colon + 1..start + end)
+}
+
+/// Finds the password of `user:password@tcp(host)/database`. `end` is the position of the `@`.
+fn dsn_password(text: &str, end: usize) -> Option<Range<usize>> {
+    let before = text[..end].char_indices().rev().take(MAX_USER_INFO);
+    let word = before.take_while(|(_, c)| !c.is_whitespace() && !QUOTES.contains(c));
+    let colon = word.filter(|(at, c)| *c == ':' && !text[*at..].starts_with("://")).last()?.0;
+    Some(colon + 1..end)
+}
+
+/// Returns the value that follows `name`, if the name marks it as a secret.
+fn named_value(text: &str, name: Range<usize>) -> Option<Range<usize>> {
+    let (before, word, after) = (&text[..name.start], &text[name.clone()], &text[name.end..]);
+    let is_authorization = ends_with(word, "authorization");
+    if !is_authorization && !names_a_secret(word) || word.starts_with("--no-") {
+        return None;
+    }
+    let position = |rest: &str| text.len() - rest.len();
+    // If a quoted string starts with the name, the value extends to its end, unless the string is a script for a shell.
+    let enclosing = before.chars().next_back().filter(|c| QUOTES.contains(c)).filter(|_| {
+        !before.trim_end_matches(|c: char| QUOTES.contains(&c) || c == ',' || c == ' ').ends_with("-c")
+    });
+    let to_end_of_string = |start: usize| enclosing.map(|quote| start..closing(text, start, quote));
+    if let Some(rest) = after.strip_prefix('=') {
+        let start = position(rest);
+        if before.ends_with(['?', '&']) {
+            return Some(bare(text, start, &['&', '#']));
+        }
+        return to_end_of_string(start)
+            .or_else(|| quoted(text, start))
+            .or_else(|| Some(bare(text, start, &[])));
+    }
+    let is_option = word.starts_with('-');
+    if let Some(rest) =
+        after.strip_prefix(':').filter(|_| is_authorization || word.contains('-') && !is_option)
+    {
+        let start = position(rest.trim_start_matches(' '));
+        // Without quotes, `acme/renew-token: cannot start` is a message about a service.
+        let to_end_of_line = || start..until(text, start, |c| c == '\n' || QUOTES.contains(&c));
+        return to_end_of_string(start).or_else(|| is_authorization.then(to_end_of_line));
+    }
+    let behind = after.strip_prefix(QUOTES).unwrap_or(after);
+    if !is_option {
+        // TOML and JSON.
+        let rest = behind.trim_start_matches(' ').strip_prefix(['=', ':'])?;
+        return quoted(text, position(rest.trim_start_matches(' ')));
+    }
+    let rest = behind.trim_start_matches([',', ' ', '\t']);
+    let rest = rest.strip_prefix("\\\n").map_or(rest, str::trim_start);
+    let start = position(rest);
+    let value = quoted(text, start).unwrap_or_else(|| bare(text, start, &[]));
+    (rest.len() < behind.len() && !text[value.clone()].starts_with("--")).then_some(value)
+}
+
+/// Returns the inside of the quoted string that begins at `start`.
+fn quoted(text: &str, start: usize) -> Option<Range<usize>> {
+    if let Some(rest) = text[start..].strip_prefix("\\\"") {
+        // A string within a string.
+        return Some(start + 2..start + 2 + rest.find("\\\"").unwrap_or(rest.len()));
+    }
+    let quote = text[start..].chars().next().filter(|c| QUOTES.contains(c))?;
+    // A quote that is followed by a separator closes a string in which the value is empty.
+    let opens = !text[start + 1..].starts_with([' ', ',', ']']);
+    opens.then(|| start + 1..closing(text, start + 1, quote))
+}
+
+/// Returns the position of the `quote` that closes a string. A string also ends with its argument, and with its line.
+fn closing(text: &str, start: usize, quote: char) -> usize {
+    let mut escaped = false;
+    until(text, start, |c| {
+        let ends = c == ARGUMENT_QUOTE || quote != ARGUMENT_QUOTE && (c == '\n' || c == quote && !escaped);
+        escaped = !escaped && c == '\\' && quote == '"';
+        ends
+    })
+}
+
+/// Returns the unquoted value at `start`, without the punctuation that follows it.
+fn bare(text: &str, start: usize, separators: &[char]) -> Range<usize> {
+    if text[start..].starts_with(HIDDEN) {
+        return start..start + HIDDEN.len();
+    }
+    let end = until(text, start, |c| c.is_whitespace() || c == ARGUMENT_QUOTE || separators.contains(&c));
+    start..start + text[start..end].trim_end_matches(['"', '\'', ',', ';', ':', '|', '&', ')', ']']).len()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// In `marked`, each secret is between `<` and `>`.
+    #[track_caller]
+    fn check(marked: &str) {
+        let parts = marked.split(['<', '>']).enumerate();
+        let expected: String = parts.map(|(n, part)| if n % 2 == 1 { HIDDEN } else { part }).collect();
+        assert_eq!(hide(&[], &marked.replace(['<', '>'], "")), expected);
+        assert_eq!(hide(&[], &expected), expected, "masking twice changes nothing");
+    }
+
+    #[test]
+    fn passwords_in_urls_are_masked() {
+        check("postgres://postgres:<postgres>@db:5432/postgres");
+        check("redis://:<p@ss:word>@cache and amqp://a:<b>@mq");
+        check("smtp://ops@site.test:<pa/ss#w?rd>@mail:587");
+        check("http://ana:<hush>@[::1]:80/a@b:c");
+        check("--dsn app:<hush>@tcp(db:3306)/shop");
+        check("https://h/?page=1&api_key=<hush>&next=2");
+        check("http://h/?token=<hush>: connection refused");
+    }
+
+    #[test]
+    fn values_of_secret_names_are_masked() {
+        check("tool --token <hush>; (tool --password=<hash>) || exit 1");
+        check("tool --token '<hush now>' && tool --token \"<hash \\\" now>\"");
+        check("tool --token \\\n  <hush>");
+        check("PGPASSWORD='<hush now>' psql 'host=db password=<hash>'");
+        check(r#"["tool", "--api-key", "<hush now>", "--db-pass=<a b>", "x"]"#);
+        check(r#"["sh", "-c", "PASSWORD=<hush> tool --token \"<a b>\" x"]"#);
+        check(r#"Environment="DB_PASSWORD=<hush now>""#);
+        check(r#"environment = { DB_PASSWORD = "<hush>", MODE = "fast" }"#);
+        check(r#"{"client_secret": "<hush>"}"#);
+        check("curl -H 'X-Api-Key: <hush>' -H 'Authorization: <Bearer hush>' h");
+    }
+
+    #[test]
+    fn other_text_is_unchanged() {
+        check("http://ana@h:80/a@b http://h:8080/@ana http://[::1]:80/a@b docker://image@sha256:ab");
+        check("tool --password-file /etc/p --max-tokens=4096 --no-password db --password --verbose");
+        check("tool --token $TOKEN --password=${env.PASSWORD} postgres://a:${password}@db");
+        check("cannot read the password: No such file; site/renew-token: exit 1; fencing token 7");
+    }
+
+    #[test]
+    fn an_argument_can_mark_the_next_one() {
+        let arguments =
+            ["redis", "--requirepass", "a 'b", "", "--token=c d", "-a", "known"].map(str::to_owned);
+        let hidden = hide_arguments(&["known".to_owned()], &arguments);
+        assert_eq!(hidden, ["redis", "--requirepass", HIDDEN, "", "--token=(not shown)", "-a", HIDDEN]);
+    }
+
+    #[test]
+    fn nothing_is_left_of_a_secret_that_begins_with_another() {
+        let secrets = ["hunter", "hunter2"].map(str::to_owned);
+        assert_eq!(hide(&secrets, "-a hunter2 --user hunter"), "-a (not shown) --user (not shown)");
+    }
+
+    #[test]
+    fn the_key_in_the_path_of_a_webhook_is_masked() {
+        let url = "https://hooks.chat.example.org/services/T01/abcdefghijklmnopqrstuvwx?v=2";
+        assert_eq!(hide_webhook(url), "https://hooks.chat.example.org/services/T01/(not shown)?v=2");
+    }
+
+    proptest! {
+        #[test]
+        fn masking_keeps_the_arguments_and_columns_of_any_text(
+            arguments in prop::collection::vec(
+                r#"(--token|password|Authorization|x-secret|://|@tcp\(|[=:@/?&'"\\ \n,$äa1]){0,8}"#, 0..4
+            )
+        ) {
+            prop_assert_eq!(hide_arguments(&[], &arguments).len(), arguments.len());
+            let line = arguments.concat();
+            prop_assert_eq!(hide_in_place(&line).chars().count(), line.chars().count());
+            prop_assert_eq!(hide_webhook(&line).is_empty(), line.is_empty());
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! No command shows a secret. Every secret in these tests starts with `hush`.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use crate::support::bed::Bed;
+
+const TREE: &str = r#"
+id = "t"
+environment_file = "site.env"
+
+[vars]
+db_password = "hush-var"
+database    = "postgres://app:hush-url@db/shop"
+
+[[child]]
+id          = "a"
+command     = ["sh", "-c", "exec sleep 1000", "${database}", "--password", "hush option", "-p", "${db_password}"]
+environment = { API_TOKEN = "hush-name", CACHE = "redis://:hush-cache@cache" }
+ready       = { exec = ["true", "${env.SITE}", "--token=hush-ready"] }
+
+[[child]]
+id           = "b"
+restart      = "temporary"
+command      = ["sleep", "1000"]
+before_start = [["false", "amqp://mq:hush-hook@mq"]]
+"#;
+
+/// Returns everything that a command prints, which must not contain a secret.
+#[track_caller]
+fn shown(bed: &Bed, args: &[&str]) -> String {
+    let output = bed.client(args);
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(!text.contains("hush"), "woodward {args:?}:\n{text}");
+    text
+}
+
+#[track_caller]
+fn masks(bed: &Bed, args: &[&str], expected: &str) {
+    let text = shown(bed, args);
+    assert!(text.contains(expected), "no {expected:?} from woodward {args:?}:\n{text}");
+}
+
+fn bed_with_tree() -> Bed {
+    let bed = Bed::new();
+    bed.write("site.env", "SITE=hush-file\n");
+    bed.write("tree.toml", TREE);
+    bed
+}
+
+#[test]
+fn a_running_tree_shows_no_secret() {
+    let mut bed = bed_with_tree();
+    bed.write("tree.toml", &TREE.replace("\"false\"", "\"test\", \"!\", \"-e\", \"fail\", \"-a\""));
+    bed.run(&["tree.toml"]);
+    bed.wait_until_up();
+    masks(&bed, &["status", "t/a"], "postgres://app:(not shown)@db/shop");
+    masks(&bed, &["status", "t/a", "--json"], "--token=(not shown)");
+    bed.write("fail", "");
+    shown(&bed, &["restart", "t/b"]);
+    masks(&bed, &["events", "--json"], "start_failed");
+    shown(&bed, &["why", "t/b"]);
+    shown(&bed, &["status"]);
+
+    bed.write("tree.toml", &bed.read("tree.toml").replace("hush-url", "hush-new"));
+    masks(&bed, &["apply", "--dry-run"], "app:(not shown)@db");
+    masks(&bed, &["apply", "--dry-run", "--json"], "app:(not shown)@db");
+    assert!(!bed.output().contains("hush"), "{}", bed.output());
+    bed.stop();
+}
+
+#[test]
+fn plan_and_check_show_no_secret() {
+    let bed = bed_with_tree();
+    masks(&bed, &["plan", "tree.toml", "--var", "db_password=hush-flag"], "exec true (not shown)");
+    masks(&bed, &["plan", "tree.toml", "t/a"], "redis://:(not shown)@cache");
+    masks(&bed, &["plan", "tree.toml", "--vars"], "postgres://app:(not shown)@db/shop");
+    masks(&bed, &["plan", "tree.toml", "--svg"], "<svg");
+    bed.write("tree.toml", "id = \"t\"\n[[child]]\nid = \"a\"\ncomand = \"tool pg://app:hush@db\"\n");
+    masks(&bed, &["check", "tree.toml"], "pg://app:****@db");
+}
+
+#[test]
+fn settings_show_no_secret() {
+    let mut bed = Bed::new();
+    bed.settings(
+        "smtp = \"smtps://ops:hush@localhost\"\nwebhook = \"http://localhost:1/T1/hush0123456789abcdef\"\n",
+    );
+    bed.write("tree.toml", "id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n");
+    bed.run(&["tree.toml"]);
+    bed.wait_until_up();
+    masks(&bed, &["settings"], "smtps://ops:(not shown)@localhost");
+    masks(&bed, &["settings", "--json"], "/T1/(not shown)");
+    masks(&bed, &["settings", "--set", "etcd=http://root:hush@localhost:1"], "etcd_password_file");
+    masks(&bed, &["settings", "--set", "smpt=smtp://ops:hush@localhost"], "unknown key");
+    bed.stop();
+}
+
+#[test]
+fn a_unit_with_a_password_in_a_url_is_readable_only_by_its_owner() {
+    let bed = Bed::new();
+    let child = |id: &str, url: &str| format!("[[child]]\nid = \"{id}\"\ncommand = [\"true\", \"{url}\"]\n");
+    bed.write(
+        "tree.toml",
+        &format!("id = \"t\"\n{}{}", child("a", "pg://app:hush@db"), child("b", "pg://app@db")),
+    );
+    bed.ask(&["units", "generate", "tree.toml", "--output", "units"]);
+    let files = fs::read_dir(bed.path().join("units")).expect("the units are there").flatten();
+    let mode = |file: &fs::DirEntry| file.metadata().expect("it exists").permissions().mode() & 0o777;
+    let mut modes: Vec<(bool, u32)> = files
+        .filter_map(|file| Some((fs::read_to_string(file.path()).ok()?, mode(&file))))
+        .filter(|(text, _)| text.contains("pg://"))
+        .map(|(text, mode)| (text.contains("hush"), mode))
+        .collect();
+    modes.sort_unstable();
+    assert_eq!(modes, [(false, 0o644), (true, 0o600)]);
+}
