@@ -7,7 +7,9 @@
 //! | `failback` | stickiness above every score: it stays where it is until somebody moves it |
 //! | giving up | `migration-threshold=1`: the next node; `failure_timeout` as `failure-timeout` |
 //! | `with`, `apart` | colocation |
-//! | `fencing` | one stonith resource a node; what is in its options file has to be filled in |
+//! | `fencing` | a stonith resource for each node that an agent covers; its options have to be filled in |
+//!
+//! Cluster properties belong to the site and are never set.
 
 use std::path::Path;
 use std::time::Duration;
@@ -23,14 +25,17 @@ const UNLIMITED: Duration = Duration::from_secs(3600);
 /// What a start and a stop need beside the services.
 const MARGIN: Duration = Duration::from_secs(30);
 
+/// What failover relies on. The site configures it, because it affects every resource of the cluster.
+const REQUIREMENTS: &str = "cluster properties are left as they are: failover needs working fencing and a quorum policy other than ignore";
+
 /// Everything Pacemaker is told of one tree.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Config {
     /// The tree's name, which is that of its group of resources.
     pub group: String,
-    /// Properties of the whole cluster that fail-over rests on.
+    /// Always empty: woodward does not set properties of the whole cluster.
     pub properties: Vec<(&'static str, &'static str)>,
-    /// One for each node.
+    /// One for each node that a fence agent of the tree covers.
     pub fences: Vec<Primitive>,
     /// The tree and what goes with it, in start order.
     pub members: Vec<Primitive>,
@@ -113,7 +118,7 @@ impl Config {
             operations: operations(start, stop, 1),
         };
         let mut config = Config {
-            properties: vec![("stonith-enabled", "true"), ("no-quorum-policy", "stop")],
+            properties: Vec::new(),
             fences: Vec::new(),
             members: vec![tree],
             meta: vec![
@@ -166,27 +171,31 @@ impl Config {
         }
         for node in &nodes {
             let agent = failover.agents.iter().find(|agent| agent.fences(node));
-            self.fences.push(fence(node, agent));
+            self.fences.extend(agent.map(|agent| fence(node, agent)));
         }
-        let fill = "what is written in capitals is for you to fill in: how the power of each node is cut";
-        self.notes.push(fill.to_owned());
+        self.notes.push(REQUIREMENTS.to_owned());
+        if !self.fences.is_empty() {
+            self.notes.push(
+                "replace the values in capitals with the options of each node's fence device".to_owned(),
+            );
+        }
     }
 }
 
-/// A stonith resource for one node: the agent of the tree, or a common one, with its options to be filled in.
-fn fence(node: &str, agent: Option<&Agent>) -> Primitive {
-    let program = agent.and_then(|agent| agent.command.first());
+/// Returns a stonith resource for one node, with placeholders for its options.
+fn fence(node: &str, agent: &Agent) -> Primitive {
+    let program = agent.command.first();
     let program =
         program.and_then(|program| program.rsplit('/').next()).filter(|name| name.starts_with("fence_"));
     let text = |name: &str, value: String| (name.to_owned(), value);
     let mut params =
         vec![text("pcmk_host_list", node.to_owned()), text("pcmk_host_check", "static-list".to_owned())];
-    match agent.and_then(|agent| agent.options_file.as_ref()) {
+    match &agent.options_file {
         Some(file) => params.push(text("ip", format!("AS-IN-{}", file.display()))),
         None => params.push(text("ip", format!("MANAGEMENT-CARD-OF-{node}"))),
     }
     params.extend([text("username", "USER".to_owned()), text("password", "PASSWORD".to_owned())]);
-    let within = agent.map_or(60, |agent| agent.within.as_secs().max(20));
+    let within = agent.within.as_secs().max(20);
     Primitive {
         id: format!("fence-{}", name(node)),
         agent: format!("stonith:{}", program.unwrap_or("fence_ipmilan")),

@@ -96,7 +96,9 @@ struct Tree {
 
 fn trees(root: Element<'_, '_>) -> Vec<Tree> {
     let all = root.descendants().filter(|element| element.has_tag_name("resource"));
-    let all = all.filter(|resource| resource.attribute("resource_agent") == Some(AGENT));
+    // Pacemaker 2.0, and 2.1 as RHEL 8 and SLES 15 build it, write two colons after the class.
+    let is_tree = |agent: &str| agent.replacen("::", ":", 1) == AGENT;
+    let all = all.filter(|resource| resource.attribute("resource_agent").is_some_and(is_tree));
     all.map(|resource| {
         let above = resource.parent().filter(|above| above.has_tag_name("group"));
         let members: Vec<Element<'_, '_>> = above
@@ -239,4 +241,20 @@ fn day_seconds(text: &str) -> Option<u64> {
 
 fn is(element: Element<'_, '_>, name: &str) -> bool {
     element.attribute(name) == Some("true")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_agent_is_recognised_in_both_spellings() {
+        for (agent, count) in
+            [("ocf:woodward:tree", 1), ("ocf::woodward:tree", 1), ("ocf::heartbeat:tree", 0)]
+        {
+            let xml = format!(r#"<resources><resource id="t-tree" resource_agent="{agent}"/></resources>"#);
+            let document = Document::parse(&xml).expect("it is XML");
+            assert_eq!(trees(document.root_element()).len(), count, "{agent}");
+        }
+    }
 }

@@ -11,7 +11,6 @@ use super::config::{Config, Constraint, Operation, Primitive};
 pub fn crm(trees: &[Config]) -> String {
     let mut out = notes(trees, "crm configure load update FILE");
     let pair = |(name, value): &(String, String)| format!(" {name}={}", quoted(value));
-    let _ = writeln!(out, "property {}", properties(trees));
     let members = trees.iter().flat_map(|tree| &tree.members);
     for primitive in fences(trees).into_iter().chain(members) {
         let params: String = primitive.params.iter().map(pair).collect();
@@ -67,7 +66,6 @@ resource() { # GROUP ID AGENT OPTIONS
 pub fn pcs(trees: &[Config]) -> String {
     let mut out = format!("#!/bin/sh\n{}{PCS}\n", notes(trees, "sh FILE"));
     let word = |text: &str| shlex::try_quote(text).map(Cow::into_owned).unwrap_or_default();
-    let _ = writeln!(out, "new property set {}", properties(trees));
     let operations = |primitive: &Primitive| -> String {
         let one = |o: &Operation| format!(" {} interval={}s timeout={}s", o.name, o.interval, o.timeout);
         format!(" op{}", primitive.operations.iter().map(one).collect::<Vec<_>>().join(" op"))
@@ -127,16 +125,7 @@ pub fn cib(trees: &[Config]) -> String {
     let notes = notes(trees, "cibadmin -M -c -o configuration -x FILE").replace("--", "- -");
     let _ = writeln!(out, "<!--\n{notes}-->");
     out.push_str("<cib crm_feature_set=\"3.0.0\" validate-with=\"pacemaker-3.0\" epoch=\"1\" num_updates=\"0\" admin_epoch=\"0\">\n");
-    out.push_str(
-        "  <configuration>\n    <crm_config>\n      <cluster_property_set id=\"cib-bootstrap-options\">\n",
-    );
-    for (name, value) in trees.first().map(|tree| &tree.properties[..]).unwrap_or_default() {
-        let _ = writeln!(
-            out,
-            "        <nvpair id=\"cib-bootstrap-options-{name}\" name=\"{name}\" value=\"{value}\"/>"
-        );
-    }
-    out.push_str("      </cluster_property_set>\n    </crm_config>\n    <nodes/>\n    <resources>\n");
+    out.push_str("  <configuration>\n    <crm_config/>\n    <nodes/>\n    <resources>\n");
     fences(trees).into_iter().for_each(|fence| primitive(&mut out, fence, 6));
     for tree in trees {
         let group = &tree.group;
@@ -239,11 +228,6 @@ fn notes(trees: &[Config], use_by: &str) -> String {
         }
     }
     out
-}
-
-fn properties(trees: &[Config]) -> String {
-    let all = trees.first().map(|tree| &tree.properties[..]).unwrap_or_default();
-    all.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(" ")
 }
 
 /// One for each node, whichever trees name it.

@@ -54,12 +54,25 @@ fn what_pacemaker_is_told_is_committed_and_passes_its_verifier() {
         assert_eq!(wanted, String::from_utf8_lossy(&out.stdout), "{tree}: make units");
         let cib = generate(tree, "cib");
         let file = directory.path().join(format!("{name}.xml"));
-        fs::write(&file, &cib.stdout).expect("written");
+        // Fencing is the site's to configure, and the verifier insists on a decision about it.
+        let site = r#"<crm_config><cluster_property_set id="site">
+            <nvpair id="site-fencing" name="stonith-enabled" value="false"/></cluster_property_set></crm_config>"#;
+        fs::write(&file, String::from_utf8_lossy(&cib.stdout).replace("<crm_config/>", site))
+            .expect("written");
         let verified = Command::new("crm_verify").args(["--xml-file"]).arg(&file).output();
         let verified = verified.expect("crm_verify is installed: tests/beds/cluster/install pacemaker");
-        // Without a node to run on, a configuration that fences nobody is refused; that is a site's to add.
-        let fences = !text(&cib).contains("has no [failover]");
-        assert!(verified.status.success() || !fences, "{tree}: {}", text(&verified));
+        assert!(verified.status.success(), "{tree}: {}", text(&verified));
+    }
+}
+
+#[test]
+fn no_cluster_property_is_set_and_no_fence_device_is_added_unasked() {
+    for format in ["crm", "pcs", "cib"] {
+        let all = text(&generate("examples/failover/observatory.toml", format));
+        assert!(all.contains("observatory-tree"), "{all}");
+        for unwanted in ["no-quorum-policy", "stonith-enabled", "property", "fence-h1"] {
+            assert!(!all.contains(unwanted), "{format} has {unwanted}: {all}");
+        }
     }
 }
 
@@ -79,7 +92,7 @@ fn the_script_for_pcs_makes_what_there_is_not_and_changes_what_there_is() {
     let place = |name: &str| directory.path().join(name);
     write_program(&place("pcs"), PCS);
     let tree = "id = \"t\"\n[vars]\na = \"\"\n[failover]\nengine = \"pacemaker\"\nnodes = [\"n0\"]\n\
-                [[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n";
+                fencing = { command = [\"fence_ipmilan\"] }\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n";
     fs::write(place("t.toml"), tree).expect("written");
     let generated = |words: &[&str]| {
         let mut generate = Command::new(program());
@@ -102,13 +115,13 @@ fn the_script_for_pcs_makes_what_there_is_not_and_changes_what_there_is() {
     let says = |told: &str, lines: &[&str]| {
         assert!(lines.iter().all(|line| told.contains(line)), "{lines:?}\n{told}");
     };
-    let new = told(EMPTY);
+    let new = format!("\n{}", told(EMPTY));
     says(
         &new,
         &["\nstonith create fence-n0 ", "\nresource create t-tree ocf:woodward:tree ", " --group t\n"],
     );
     assert!(!new.contains("delete") && !new.contains("update"), "{new}");
-    let again = told(&generated(&["--format", "cib", "--var", "a=b"]));
+    let again = format!("\n{}", told(&generated(&["--format", "cib", "--var", "a=b"])));
     says(
         &again,
         &["\nstonith update fence-n0 ", "\nresource update t-tree vars=\n", "\nresource update t-tree tree="],
