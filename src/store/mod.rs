@@ -69,6 +69,11 @@ pub trait Store: Send + Sync {
         None
     }
 
+    /// Adapts the timeouts that depend on the heartbeat interval.
+    fn set_beat(&self, beat: std::time::Duration) {
+        let _ = beat;
+    }
+
     /// What is known of each member of the store, without asking anybody: for people, and for whoever wants the leader
     /// elsewhere.
     fn members(&self) -> Vec<Seat>;

@@ -17,7 +17,7 @@ pub enum Fact {
         term: Term,
         /// The groups that were killed with it.
         groups: Vec<Name>,
-        /// `no beat was confirmed in time`, `fenced by h2`, ...
+        /// `no beat was confirmed in time`, `declared dead by h2`, ...
         why: String,
     },
     /// The register does not answer; the right to run ends in so many milliseconds.

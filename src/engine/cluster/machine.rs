@@ -7,6 +7,7 @@
 //! |---|---|
 //! | this node's term: joining, beats, deadline, the end | `term` |
 //! | how long the right lasts after a beat, and in a pause; what others know of it | `rhythm` |
+//! | changing `timing` within a term | `retiming` |
 //! | what is known of the register, and when it is doubted | `reading` |
 //! | who else is alive | `sight` |
 //! | where a group may run | `place` |
@@ -28,7 +29,7 @@ use super::rhythm::Paused;
 use super::sight::Seen;
 use super::term::Life;
 use super::transactions::{InFlight, Pending};
-use super::{Config, Effect, Event, Key, Name, Register, Saved, Term, Transaction, View};
+use super::{Config, Effect, Event, Key, Name, Register, Saved, Term, Timing, Transaction, View};
 use crate::event::ReqId;
 use crate::time::Time;
 use std::collections::BTreeMap;
@@ -39,6 +40,8 @@ use std::time::Duration;
 pub struct Cluster {
     /// Groups in the order in which they start.
     pub(super) config: Config,
+    /// The timing that was configured last. `config.timing` is the timing in effect, which follows it as soon as that is safe.
+    pub(super) wanted: Timing,
     pub(super) now: Time,
     /// Wall clock of this turn, milliseconds since 1970: written into the register for people, never compared.
     pub(super) wall: u64,
@@ -92,7 +95,8 @@ impl Cluster {
     }
 
     /// A daemon that goes on with the term of the one before it: same keeper, same processes, same epochs, if the deadline
-    /// stands. Else the term is ended first, and the node joins anew.
+    /// stands. Else the term is ended first, and the node joins anew. `config.timing` must not have a longer `hold` than the
+    /// timing that was in effect; change it afterwards with [`Cluster::configure`].
     pub fn resume(config: Config, saved: Saved, now: Time) -> Cluster {
         let mut cluster = Cluster::with_life(config, now, Life::Outside { again: now }, saved.seen);
         cluster.resume_term(&saved);
@@ -105,6 +109,7 @@ impl Cluster {
         let parts = config.groups.iter().map(|_| Part::default()).collect();
         let mine = config.after;
         Cluster {
+            wanted: config.timing,
             config,
             now,
             wall: 0,
@@ -230,8 +235,8 @@ impl Cluster {
         self.config.lasting = lasting;
     }
 
-    /// Other rules for the groups, or other groups. What runs here of a group that is gone is given to others. A group that
-    /// has come can be taken by this node once it has joined anew: others know its groups from its joining.
+    /// Changes the groups, their rules and the timing. A group that runs here and is no longer listed is handed over. The
+    /// timing takes effect as soon as that is safe: see [`Cluster::timing`].
     pub fn configure(&mut self, now: Time, config: Config) {
         self.now = self.now.max(now);
         let mut groups = config.groups;
@@ -247,6 +252,7 @@ impl Cluster {
         self.parts = groups.iter().map(|g| old.remove(&g.name).unwrap_or_default()).collect();
         self.config.groups = groups;
         self.config.versions = config.versions;
+        self.want_timing(config.timing);
         self.dirty = true;
     }
 

@@ -48,6 +48,7 @@ mod prepare;
 mod reading;
 pub mod register;
 mod requests;
+mod retiming;
 mod rhythm;
 mod sight;
 mod status_writer;

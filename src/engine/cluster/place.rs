@@ -53,7 +53,7 @@ impl fmt::Display for Obstacle {
             Obstacle::Away(Presence::Doubtful) => write!(f, "has not been seen to beat yet"),
             Obstacle::Away(Presence::Absent) => write!(f, "is not in the cluster"),
             Obstacle::Away(Presence::Silent) => write!(f, "does not beat"),
-            Obstacle::Away(Presence::Fenced) => write!(f, "was fenced and has not come back"),
+            Obstacle::Away(Presence::Fenced) => write!(f, "was declared dead and has not come back"),
             Obstacle::Drained(order) => match &order.text {
                 Some(text) => write!(f, "drained by {} ({text})", order.by),
                 None => write!(f, "drained by {}", order.by),

@@ -89,7 +89,7 @@ impl Cluster {
         let (Some(standing), Some(known)) = (self.standing(), self.register.member(&self.config.me)) else {
             return;
         };
-        let usual = self.config.timing;
+        let usual = self.timing_to_publish();
         let timing = match standing.rhythm {
             _ if leaves => known.timing,
             Rhythm::Usual => paused.map_or(usual, |(lasts, _)| usual.lasting(lasts)),
@@ -101,13 +101,18 @@ impl Cluster {
                 .unwrap_or(known.timing),
             Rhythm::Short { .. } => known.timing,
         };
-        let versions = self.config.versions.clone();
-        let groups = if leaves { Vec::new() } else { known.groups.clone() };
-        let member = Member { timing, versions, groups, ..known.clone() };
-        if member == *known || self.register.revision_of(&self.own_epoch()) != standing.revision {
+        let Member { versions, groups, apart, .. } = self.member(standing.term, None);
+        let groups = if leaves { Vec::new() } else { groups };
+        let member = Member { timing, versions, groups, apart, ..known.clone() };
+        // Writing the same value again changes the key's revision, which voids any earlier write that is still in flight.
+        let must_write =
+            self.wants_longer_hold() && !standing.may_lengthen && standing.rhythm == Rhythm::Usual;
+        if (member == *known && !must_write)
+            || self.register.revision_of(&self.own_epoch()) != standing.revision
+        {
             return;
         }
-        if let Some(at) = standing.saying.map(|at| at + usual.hold).filter(|at| *at > self.now) {
+        if let Some(at) = standing.saying.map(|at| at + hold).filter(|at| *at > self.now) {
             return self.wake_at(at);
         }
         let transaction = Transaction {
@@ -120,8 +125,9 @@ impl Cluster {
         let now = self.now;
         if let Some(standing) = self.standing_mut() {
             standing.saying = Some(now);
+            standing.may_lengthen = false;
         }
-        self.wake_at(now + usual.hold);
+        self.wake_at(now + hold);
     }
 
     /// A pause that has followed another one lasts until its own end, and the right for as long as others know by now.
@@ -147,11 +153,13 @@ impl Cluster {
 
     /// The register says of this node what it has said itself, within its term.
     pub(super) fn heard_of_itself(&mut self, revision: u64, timing: Timing, effects: &mut Vec<Effect>) {
-        let usual = self.config.timing.hold;
+        let (usual, in_effect) = (self.timing_to_publish().hold, self.config.timing.hold);
+        let may_lengthen = self.wants_longer_hold() && timing == self.wanted;
         let until = self.paused().filter(|_| self.config.lasting).map(|(_, until)| until);
         let Some(standing) = self.standing_mut() else { return };
         standing.revision = revision;
         standing.saying = None;
+        standing.may_lengthen = may_lengthen;
         let longer = timing.hold > usual;
         standing.rhythm = match (&standing.rhythm, until) {
             (Rhythm::Usual, Some(until)) if longer => {
@@ -161,6 +169,8 @@ impl Cluster {
             // It was over before others knew of it.
             (Rhythm::Usual, None) if longer => Rhythm::Short { number: 0 },
             (rhythm, _) if longer => rhythm.clone(),
+            // A pause is left through `shorten` only, even if the wanted `hold` is longer than the pause.
+            (rhythm @ Rhythm::Long { .. }, _) if timing.hold > in_effect => rhythm.clone(),
             _ => Rhythm::Usual,
         };
         self.dirty = true;

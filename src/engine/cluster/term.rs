@@ -66,6 +66,8 @@ pub(super) struct Standing {
     pub unanswered: Option<Time>,
     /// How long the right lasts after a beat.
     pub rhythm: Rhythm,
+    /// The epoch key has the wanted, longer `hold`, and no write that could replace it is in flight.
+    pub may_lengthen: bool,
     /// Since when a new word of this node about itself is on its way.
     pub saying: Option<Time>,
     /// When this daemon went on with the term, if that is no longer ago than `hold`: the one before it may have written the epoch
@@ -94,6 +96,7 @@ impl Standing {
             answered: 0,
             unanswered: None,
             rhythm: Rhythm::Usual,
+            may_lengthen: false,
             saying: None,
             resumed: None,
             ahead: 0,
@@ -212,6 +215,7 @@ impl Cluster {
             return;
         }
         self.taken = false;
+        self.config.timing = self.wanted;
         let me = self.config.me.clone();
         let before = self.register.member(&me).map_or(Term(0), |member| member.term);
         let term = Term(before.max(self.config.after).0 + 1);
@@ -229,7 +233,7 @@ impl Cluster {
     }
 
     /// What this node says of itself.
-    fn member(&self, term: Term, fenced: Option<Name>) -> Member {
+    pub(super) fn member(&self, term: Term, fenced: Option<Name>) -> Member {
         let groups = self.config.groups.iter().filter(|g| g.nodes.contains(&self.config.me));
         Member {
             term,
@@ -318,6 +322,7 @@ impl Cluster {
 
     /// A beat sent then, which names that revision of the epoch key, is done.
     pub(super) fn confirmed(&mut self, sent: Time, under: u64, effects: &mut Vec<Effect>) {
+        self.adopt_timing(sent, under, effects);
         let hold = self.hold_after(sent, under);
         let Some(standing) = self.standing_mut() else { return };
         standing.confirmed = standing.confirmed.max(sent);
@@ -434,7 +439,7 @@ impl Cluster {
         }
         let why = match own.and_then(|member| member.fenced.clone()) {
             Some(by) if by == self.config.me && self.leaving.is_some() => "it has left".into(),
-            Some(by) => format!("fenced by {by}"),
+            Some(by) => format!("declared dead by {by}"),
             None if self.register.revision_of(&key) == 0 => "its epoch was taken away".into(),
             None => format!("another node is called {}", self.config.me),
         };

@@ -104,7 +104,7 @@ impl Cluster {
         match (pending.what, answer) {
             (What::Beat, Answer::Done(_)) => self.confirmed(pending.sent, pending.under, effects),
             (What::Beat, Answer::Refused) if self.has_spoken(pending.under) => {}
-            (What::Beat, Answer::Refused) => self.end_term("fenced by another node".into(), effects),
+            (What::Beat, Answer::Refused) => self.end_term("declared dead by another node".into(), effects),
             (What::Beat, Answer::Unknown) => {}
             (What::Join, Answer::Done(revision)) => self.joined(id, revision, effects),
             (What::Join, _) => self.not_joined(id, effects),

@@ -19,6 +19,8 @@ mod placement;
 mod play;
 #[path = "common/random.rs"]
 mod random;
+#[path = "cluster/rules/reconfigure.rs"]
+mod reconfigure;
 #[path = "cluster/rules/requests.rs"]
 mod requests;
 #[path = "cluster/rules/takeover.rs"]

@@ -21,7 +21,7 @@ use super::{Shared, credentials};
 pub(super) async fn hedged(shared: &Arc<Shared>, transaction: &Transaction) -> Answer {
     credentials::look(shared);
     let now = Instant::now();
-    let (patience, until) = (now + shared.beat / 4, now + shared.beat * 2);
+    let (patience, until) = (now + shared.beat() / 4, now + shared.beat() * 2);
     let (Some(_), Some(base)) = (shared.common.cluster(), shared.common.base()) else {
         // Nobody beats before it has read the register, and with that this is settled.
         return Answer::Unknown;

@@ -126,7 +126,7 @@ struct Shared {
     members: Vec<Arc<Member>>,
     common: Arc<Common>,
     prefix: Prefix,
-    beat: Duration,
+    beat: arc_swap::ArcSwap<Duration>,
     /// Which member was last good for something that is no beat.
     last: AtomicUsize,
     /// Whose turn it is to be asked first for a beat.
@@ -240,7 +240,7 @@ impl Etcd {
             members: members.collect(),
             common,
             prefix: Prefix::of(&cluster),
-            beat,
+            beat: arc_swap::ArcSwap::from_pointee(beat),
             last: AtomicUsize::new(0),
             turn: AtomicUsize::new(0),
             asking: AtomicBool::new(false),
@@ -258,10 +258,15 @@ impl Etcd {
 }
 
 impl Shared {
+    /// Returns the current heartbeat interval.
+    fn beat(&self) -> Duration {
+        **self.beat.load()
+    }
+
     /// Anything but a beat that has no answer by then has none. Four beats, but never so short that a slow disk is taken for a dead
     /// member, nor so long that a takeover waits for one.
     fn patience(&self) -> Duration {
-        (self.beat * 4).clamp(Duration::from_secs(1), Duration::from_secs(10))
+        (self.beat() * 4).clamp(Duration::from_secs(1), Duration::from_secs(10))
     }
 
     /// All members, the one that was last good first, then others that are.
@@ -400,7 +405,7 @@ impl Shared {
                 biased;
                 answer = member.ask::<Transacted>(Lane::Call, gateway::TXN, body.clone(), until) => answer,
                 // Its host has just lost its power: a takeover must not wait for that.
-                () = member.gone((self.beat / 2).max(MIN_SILENCE)) => return Answer::Unknown,
+                () = member.gone((self.beat() / 2).max(MIN_SILENCE)) => return Answer::Unknown,
             };
             match answer {
                 Ok(answer) => {
@@ -563,6 +568,10 @@ impl Shared {
 }
 
 impl Store for Etcd {
+    fn set_beat(&self, beat: Duration) {
+        self.0.beat.store(Arc::new(beat));
+    }
+
     fn commit(&self, transaction: Transaction, beat: bool) -> Later<Answer> {
         let shared = self.0.clone();
         Box::pin(async move {

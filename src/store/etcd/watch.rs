@@ -92,7 +92,7 @@ async fn follow(
     told: &mut u64,
     news: &UnboundedSender<Watched>,
 ) -> End {
-    let lag = (shared.beat * 2).max(Duration::from_millis(400));
+    let lag = (shared.beat() * 2).max(Duration::from_millis(400));
     let patience = shared.patience();
     let body = gateway::watch(&shared.prefix, *told + 1);
     // `_connection`: the stream ends with it.

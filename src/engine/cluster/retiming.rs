@@ -1,0 +1,68 @@
+//! Changing this node's timing within a term, without stopping its services.
+//!
+//! Other nodes wait for the `wait` in this node's epoch key before they take over. That value must cover the `hold` in effect
+//! at every moment, which fixes the order of the steps:
+//!
+//! * A longer `hold` is published first. It is used once a beat under the new key has been confirmed.
+//! * A shorter or equal `hold` is used first. It is published once the keeper has acknowledged the nearer deadline.
+//!
+//! During a pause the change waits until the pause is over.
+
+use super::machine::Cluster;
+use super::rhythm::Rhythm;
+use super::{Effect, Timing};
+use crate::time::Time;
+
+impl Cluster {
+    /// Returns the timing in effect, which may lag behind the configured timing by a few beats.
+    pub fn timing(&self) -> Timing {
+        self.config.timing
+    }
+
+    pub(super) fn want_timing(&mut self, timing: Timing) {
+        if std::mem::replace(&mut self.wanted, timing) != timing
+            && let Some(standing) = self.standing_mut()
+        {
+            standing.may_lengthen = false;
+        }
+    }
+
+    /// Returns whether a longer `hold` is waiting to take effect. A keeper that cannot lengthen gets it with the next term.
+    pub(super) fn wants_longer_hold(&self) -> bool {
+        self.config.lasting && self.wanted.hold > self.config.timing.hold
+    }
+
+    /// Returns the timing that the epoch key should have outside a pause.
+    pub(super) fn timing_to_publish(&self) -> Timing {
+        if self.wants_longer_hold() { self.wanted } else { self.config.timing }
+    }
+
+    /// Switches to the wanted timing if that is safe now that a beat, sent at `sent` under revision `under`, is confirmed.
+    pub(super) fn adopt_timing(&mut self, sent: Time, under: u64, effects: &mut Vec<Effect>) {
+        let (now, old, new) = (self.now, self.config.timing, self.wanted);
+        if old == new {
+            return;
+        }
+        let Some(standing) = self.standing_mut() else { return };
+        if standing.rhythm != Rhythm::Usual || standing.revision != under {
+            return;
+        }
+        if new.hold > old.hold {
+            if !std::mem::take(&mut standing.may_lengthen) {
+                return;
+            }
+            effects.push(Effect::Lengthen { term: standing.term, hold: new.hold });
+            self.config.timing = new;
+        } else {
+            // The new deadline counts from this beat, so a slow confirmation would leave too little time for the next one.
+            if now >= sent + new.hold / 2 || standing.unanswered.is_some() {
+                return;
+            }
+            standing.confirmed = standing.confirmed.max(sent);
+            standing.next_beat = standing.next_beat.min(sent + new.beat);
+            self.config.timing = new;
+            self.shorten(effects);
+        }
+        self.dirty = true;
+    }
+}
