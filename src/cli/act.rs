@@ -250,6 +250,7 @@ impl ProgressPrinter {
                 let pid = self.pids.get(&fact.path).map(|pid| format!(", pid {pid}")).unwrap_or_default();
                 format!("up{}{pid}", self.after(fact))
             }
+            FactKind::Applied if fact.flag("pending") => fact.text.clone(),
             FactKind::Done => format!("done{}", self.after(fact)),
             FactKind::Declined => "declined to start".to_owned(),
             FactKind::StartFailed => {

@@ -11,12 +11,16 @@
 //! that the tree is only told not to restart anything, and nobody waits for this group's last word. What comes meanwhile
 //! waits until nothing is left.
 //!
+//! The `after_stop` hooks of services that were killed this way run once nothing is left, before the group can start here again.
+//!
 //! Network interfaces may come up later than woodward: they are waited for a while. When one comes after that, the group may run
 //! here again, as if a person had mended it.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::RwLock;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -64,6 +68,8 @@ pub(super) struct Means {
     pub(super) kernel: Handle,
     /// Directory of the run state.
     pub(super) run: PathBuf,
+    /// Held for reading while late `after_stop` hooks run.
+    pub(super) cleaning: Arc<RwLock<()>>,
     /// Where outcomes go.
     pub(super) events: UnboundedSender<Event>,
 }
@@ -83,8 +89,6 @@ pub(super) struct Life {
 struct Tree {
     /// Its token now.
     epoch: Epoch,
-    /// What it is bound to.
-    term: Term,
     /// As the kernel calls it.
     activated: u64,
     step: Step,
@@ -113,16 +117,17 @@ impl Life {
     pub(super) fn begin(
         group: &Name,
         means: Means,
-        running: Option<(Epoch, Term)>,
+        running: Option<Epoch>,
     ) -> (impl Future<Output = ()> + Send + use<>, UnboundedSender<Word>) {
         let (tell, words) = unbounded_channel();
         let life = Life { group: group.clone(), means, words, next: None, link: None };
         (life.run(running), tell)
     }
 
-    async fn run(mut self, running: Option<(Epoch, Term)>) {
-        if let Some((epoch, term)) = running {
-            self.live(Tree { epoch, term, activated: epoch.0, step: Step::Rising }).await;
+    async fn run(mut self, running: Option<Epoch>) {
+        match running {
+            Some(epoch) => self.live(Tree { epoch, activated: epoch.0, step: Step::Rising }).await,
+            None => self.clean_up().await,
         }
         loop {
             let start = match self.next.take() {
@@ -145,7 +150,7 @@ impl Life {
         match self.prepare(epoch, term).await {
             Ok(Some(token)) => {
                 self.means.kernel.activate(&self.group, token);
-                self.live(Tree { epoch, term, activated: epoch.0, step: Step::Rising }).await;
+                self.live(Tree { epoch, activated: epoch.0, step: Step::Rising }).await;
             }
             // It was not to start any more.
             Ok(None) => self.leave_nothing(epoch).await,
@@ -163,12 +168,13 @@ impl Life {
             .map_err(|error| format!("the token cannot be written to {}: {error}", file.display()))?;
         let directory = self.means.os.tree_group(&self.group).ok_or("there are no control groups")?;
         directory.make().map_err(|error| format!("its control group cannot be made: {error}"))?;
-        let plans = self.means.kernel.heads();
-        let failover = plans.iter().find(|plan| *plan.tree.id == *self.group);
-        let failover = failover.and_then(|plan| plan.failover.as_ref()).ok_or("it is in no tree file")?;
         let end = Instant::now() + LINK_TIMEOUT;
         let renewals = loop {
-            match self.means.network.enter(&self.group, &directory, failover) {
+            // An apply may change the addresses while this waits.
+            let plans = self.means.kernel.heads();
+            let failover = plans.iter().find(|plan| *plan.tree.id == *self.group);
+            let failover = failover.and_then(|plan| plan.failover.as_ref()).ok_or("it is in no tree file")?;
+            match self.means.network.enter(&self.group, term, &directory, failover) {
                 Ok(renewals) => break renewals,
                 Err(error) if !error.may_pass() => return Err(error.to_string()),
                 Err(error) if Instant::now() >= end => {
@@ -226,6 +232,7 @@ impl Life {
         let epoch = tree.epoch;
         let Some(End { step, how }) = self.until_it_ends(tree).await else { return };
         self.leave_nothing(epoch).await;
+        self.clean_up().await;
         if step != Step::Over {
             self.tell_down(epoch, how);
         }
@@ -246,7 +253,7 @@ impl Life {
                 Word::Stop { .. } if tree.step == Step::Over => {}
                 Word::Stop { .. } => {
                     tree.step = Step::Falling;
-                    self.hide(&tree);
+                    self.means.network.hide(&self.group);
                     self.means.kernel.deactivate(&self.group, tree.activated, false);
                 }
                 Word::Over => {
@@ -255,17 +262,19 @@ impl Life {
                 }
                 Word::Tree(news) if news.epoch != tree.activated => {}
                 Word::Tree(news) => match news.what {
-                    Happening::Ready if tree.step == Step::Rising => match self.show(&tree) {
-                        Ok(()) => {
-                            tree.step = Step::Up;
-                            self.tell(Event::Up { group: self.group.clone(), epoch: tree.epoch });
+                    Happening::Ready if tree.step == Step::Rising => {
+                        match self.means.network.show(&self.group) {
+                            Ok(()) => {
+                                tree.step = Step::Up;
+                                self.tell(Event::Up { group: self.group.clone(), epoch: tree.epoch });
+                            }
+                            Err(why) => {
+                                tree.step = Step::Falling;
+                                refused = Some(why);
+                                self.means.kernel.deactivate(&self.group, tree.activated, false);
+                            }
                         }
-                        Err(why) => {
-                            tree.step = Step::Falling;
-                            refused = Some(why);
-                            self.means.kernel.deactivate(&self.group, tree.activated, false);
-                        }
-                    },
+                    }
                     Happening::Restarted if tree.step == Step::Up => {
                         self.tell(Event::Restarted { group: self.group.clone() });
                     }
@@ -288,22 +297,29 @@ impl Life {
         }
     }
 
-    /// Addresses up, behind everything else.
-    fn show(&self, tree: &Tree) -> Result<(), String> {
-        let renewals = self.means.network.show(&self.group).map_err(|error| error.to_string())?;
-        if renewals.is_empty() {
-            return Ok(());
+    /// Runs the `after_stop` hooks that an expired lease has prevented. No process of the group may be left.
+    async fn clean_up(&mut self) {
+        let (means, group) = (self.means.clone(), self.group.clone());
+        let hooks = async {
+            let _busy = means.cleaning.read().await;
+            super::late_hooks::run(&means, &group).await;
+        };
+        tokio::pin!(hooks);
+        loop {
+            tokio::select! {
+                biased;
+                () = &mut hooks => return,
+                Some(word) = self.words.recv() => match word {
+                    Word::Start { epoch, term } => self.next = Some((epoch, term)),
+                    Word::Stop { epoch } if self.next.is_some_and(|(next, _)| next == epoch) => {
+                        self.next = None;
+                        self.tell_down(epoch, Down::Asked);
+                    }
+                    Word::Over => self.next = None,
+                    Word::Stop { .. } | Word::Keep { .. } | Word::Tree(_) => {}
+                },
+            }
         }
-        self.means.lease.bind(&self.group, tree.term, &renewals).map_err(|error| error.to_string())
-    }
-
-    /// Addresses away, before anything else.
-    fn hide(&self, tree: &Tree) {
-        let Some(renewals) = self.means.network.hidden(&self.group) else { return };
-        if let Err(error) = self.means.lease.bind(&self.group, tree.term, &renewals) {
-            tracing::warn!(group = %self.group, %error, "the guard goes on renewing addresses");
-        }
-        self.means.network.hide(&self.group);
     }
 
     fn keep(&self, tree: &mut Tree, epoch: Epoch) {

@@ -16,14 +16,18 @@
 //!
 //! * [`handle`]: what the rest of the daemon sees of it.
 //! * [`network`]: addresses and the gate.
+//! * [`changes`]: which changes of `[failover]` an apply may make, and when they take effect.
+//! * [`late_hooks`]: `after_stop` hooks after the lease has expired.
 //! * [`token`]: the number of a group's epoch in a file, for its services.
 //! * [`messages`]: what is recorded of it.
 //! * [`fence`]: power fencing by agents.
 //! * [`looks`]: whether they would do when they are needed.
 //! * [`mail`]: who is to be told, by mail or a webhook.
 
+mod changes;
 pub mod fence;
 mod handle;
+mod late_hooks;
 mod life;
 pub mod looks;
 pub mod mail;
@@ -53,7 +57,7 @@ use crate::os::lease::Lease;
 use crate::os::net::NetError;
 use crate::os::{Os, TreeGroup};
 use crate::plan::Plan;
-use crate::plan::failover::Failover;
+use crate::plan::failover::{Failover, Site};
 use crate::record::Record;
 use crate::runtime::groups::token;
 use crate::runtime::groups::{Groups, News, Token};
@@ -113,6 +117,8 @@ pub struct Prepared {
     after: Term,
     /// A word that changes with its settings.
     settings: Name,
+    /// What this host offers to `strict` groups; `None` if the caller has not said.
+    site: Option<Site>,
     saved: Option<Saved>,
     file: SavedFile,
     plans: Vec<Plan>,
@@ -153,25 +159,43 @@ pub async fn prepare(os: &Os, run: &Path, node: &Name, plans: &[Plan]) -> Result
         }
         directories.push((failover, directory));
     }
-    let network = open_network(run, &directories, &held)?;
+    let term = saved.as_ref().map(|saved| saved.term).unwrap_or_default();
+    let network = open_network(run, &lease, term, &directories, &held)?;
     let (tell, news) = unbounded_channel();
     let groups = Groups::new(node, tell, going_on);
+    groups.keep_hooks_in(run);
     let (node, os, run, plans) = (node.clone(), os.clone(), run.to_owned(), plans.to_vec());
     let settings = Name::default();
-    Ok(Prepared { node, os, lease, run, after, settings, saved, file, plans, network, groups, news })
+    Ok(Prepared {
+        node,
+        os,
+        lease,
+        run,
+        after,
+        settings,
+        site: None,
+        saved,
+        file,
+        plans,
+        network,
+        groups,
+        news,
+    })
 }
 
 fn open_network(
     run: &Path,
+    lease: &Lease,
+    term: Term,
     groups: &[(&Failover, TreeGroup)],
     held: &HashMap<Name, &Held>,
 ) -> Result<Network, NetError> {
     let failovers: Vec<&Failover> = groups.iter().map(|(failover, _)| *failover).collect();
     let any = groups.first().map(|(_, directory)| directory);
-    let network = Network::open(run, any, &failovers, held.is_empty())?;
+    let network = Network::open(run, lease.clone(), any, &failovers, held.is_empty())?;
     for (failover, directory) in groups {
         if let Some(held) = held.get(&failover.group.name) {
-            network.find(&failover.group.name, directory, failover, held.up && held.stopping.is_none());
+            network.find(&failover.group.name, term, directory, failover, held.up && held.stopping.is_none());
         }
     }
     Ok(network)
@@ -190,6 +214,11 @@ impl Prepared {
     /// A word that changes with the settings that all nodes should have alike: nodes that differ say so.
     pub fn with_settings(self, version: &str) -> Prepared {
         Prepared { settings: version.into(), ..self }
+    }
+
+    /// Sets what an apply checks a `strict` group against.
+    pub(crate) fn with_site(self, site: Site) -> Prepared {
+        Prepared { site: Some(site), ..self }
     }
 
     /// Joins. The task ends when this node has left in order ([`woodward_engine::cluster::Request::Leave`]), and else only

@@ -1,150 +1,391 @@
-//! What the network sees of the groups here: addresses and the gate, in the order of [`crate::os::net`].
+//! The virtual addresses and the gate of the groups that run here, in the order described in [`crate::os::net`].
 
 use std::collections::HashMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use woodward_engine::Time;
-use woodward_engine::cluster::Name;
+use woodward_engine::cluster::{Name, Term};
 
-use crate::os::lease::Renewal;
+use crate::os::lease::{Lease, Renewal};
+use crate::os::net::address::{self, Survey};
 use crate::os::net::{Net, NetError, Presence};
 use crate::os::{TreeGroup, clock};
-use crate::plan::failover::Failover;
+use crate::plan::failover::{Address, Failover};
 
-/// The groups that are behind the gate or have addresses. Cheap to clone.
+/// How long a virtual IPv4 address waits for the host's own address in its subnet to come back. If ours came first, the host's
+/// would become a secondary address, which the kernel deletes when ours expires.
+const HOST_ADDRESS_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The network state of all groups on this node. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Network(Arc<Shared>);
 
 struct Shared {
-    /// `None`: no group wants anything of it.
-    net: Option<Net>,
-    /// When the right to run is over.
+    run: PathBuf,
+    /// The cgroup that contains those of all trees.
+    root: PathBuf,
+    lease: Lease,
+    /// When the lease expires.
     deadline: AtomicU64,
-    groups: Mutex<HashMap<Name, Seen>>,
+    groups: Mutex<Groups>,
 }
 
-struct Seen {
+type Groups = HashMap<Name, Group>;
+
+struct Group {
     presence: Presence,
-    /// Its addresses are up.
+    directory: TreeGroup,
+    /// The term that the group is bound to; `None` once its lease has expired.
+    term: Option<Term>,
+    /// Its addresses should be up.
     shown: bool,
+    /// What the keeper was last asked to renew.
+    bound: Option<Vec<Renewal>>,
+    /// One for each address.
+    watches: Vec<Watch>,
+}
+
+/// What is remembered about one address between checks.
+#[derive(Clone, Default)]
+struct Watch {
+    /// When the host last had an address of its own in the same subnet.
+    host_address_seen: Option<Time>,
+    /// Why the address is not up, as last reported.
+    problem: Option<String>,
+    /// An apply has just added the address, so it is expected to be missing.
+    is_new: bool,
 }
 
 impl Network {
-    /// `fresh`: nothing of an earlier daemon goes on, so what is left of one is taken away.
+    /// `fresh`: no group of an earlier daemon continues, so its addresses and its gate are removed.
     pub(super) fn open(
         run: &Path,
+        lease: Lease,
         any: Option<&TreeGroup>,
         groups: &[&Failover],
         fresh: bool,
     ) -> Result<Network, NetError> {
+        let root = any.and_then(|any| any.directory().parent()).unwrap_or(Path::new("/")).to_owned();
+        let (run, deadline) = (run.to_owned(), AtomicU64::new(0));
+        let network = Network(Arc::new(Shared { run, root, lease, deadline, groups: Mutex::default() }));
         let gate = groups.iter().any(|group| group.gate);
-        let wanted = gate || groups.iter().any(|group| !group.addresses.is_empty());
-        let root = any.and_then(|any| any.directory().parent()).unwrap_or(Path::new("/"));
-        let net = wanted.then(|| Net::new(run, root)).transpose()?;
-        if let Some(net) = net.as_ref().filter(|_| fresh) {
-            let addresses: Vec<_> = groups.iter().flat_map(|group| group.addresses.clone()).collect();
+        let addresses: Vec<_> = groups.iter().flat_map(|group| group.addresses.clone()).collect();
+        if fresh && (gate || !addresses.is_empty()) {
+            let net = network.net()?;
             for error in net.clear(&addresses) {
-                tracing::info!(%error, "what an earlier life left in the network");
+                tracing::info!(%error, "cannot clear the network state of an earlier run");
             }
             if gate {
                 net.raise()?;
             }
         }
-        Ok(Network(Arc::new(Shared { net, deadline: AtomicU64::new(0), groups: Mutex::default() })))
+        Ok(network)
     }
 
-    /// The right to run lasts until then.
+    /// Records the lease's new deadline.
     pub(super) fn arm(&self, deadline: Time) {
         self.0.deadline.store(deadline.0, Ordering::Relaxed);
     }
 
-    /// The group goes behind the gate; returned is what is to be renewed.
+    /// The lease has expired: no address of a group that is still here may be restored, not even in a later term.
+    pub(super) fn expire(&self) {
+        for (name, group) in self.lock().iter_mut() {
+            group.term = None;
+            group.remove_addresses(name);
+        }
+    }
+
+    /// Puts a group behind the gate and returns what the keeper has to renew.
     pub(super) fn enter(
         &self,
-        group: &Name,
+        name: &Name,
+        term: Term,
         directory: &TreeGroup,
         failover: &Failover,
     ) -> Result<Vec<Renewal>, NetError> {
-        let Some(presence) = self.presence(directory, failover)? else { return Ok(Vec::new()) };
+        let presence = self.presence(directory, failover)?;
         presence.check()?;
-        presence.admit()?;
+        let mut groups = self.lock();
+        self.with_gate(&groups, || presence.admit())?;
         let renewals = presence.hidden();
-        self.lock().insert(group.clone(), Seen { presence, shown: false });
+        groups.insert(name.clone(), Group::new(presence, directory, term));
         Ok(renewals)
     }
 
-    /// Whether the group could go there now: its devices are there and up.
+    /// Checks that a group could start here now: its devices exist and are up, and its addresses are free.
     pub(super) fn check(&self, directory: &TreeGroup, failover: &Failover) -> Result<(), NetError> {
-        self.presence(directory, failover)?.map_or(Ok(()), |presence| presence.check())
+        self.presence(directory, failover)?.check()
     }
 
-    /// The group is there already, and its addresses too if it is `shown`.
-    pub(super) fn find(&self, group: &Name, directory: &TreeGroup, failover: &Failover, shown: bool) {
-        match self.presence(directory, failover) {
-            Ok(Some(presence)) => drop(self.lock().insert(group.clone(), Seen { presence, shown })),
-            Ok(None) => {}
-            Err(error) => tracing::warn!(%group, %error, "what the network sees of a group is not known"),
+    /// Checks that a change of addresses or gate can be carried out. There is nothing to check for a group that runs elsewhere.
+    pub(super) fn check_change(&self, failover: &Failover) -> Result<(), NetError> {
+        let groups = self.lock();
+        let Some(group) = groups.get(&failover.group.name) else { return Ok(()) };
+        if failover.gate && !groups.values().any(|group| group.presence.has_gate()) {
+            // An empty gate filters nothing, and only raising it shows whether the kernel supports it.
+            self.with_gate(&groups, || self.presence(&group.directory, failover)?.dismiss())?;
         }
-    }
-
-    fn presence(&self, directory: &TreeGroup, failover: &Failover) -> Result<Option<Presence>, NetError> {
-        let net = self.0.net.as_ref().filter(|_| failover.gate || !failover.addresses.is_empty());
-        net.map(|net| net.presence(directory.directory(), &failover.addresses, failover.gate)).transpose()
-    }
-
-    /// The group's addresses come up, and the neighbours are told; returned is what is to be renewed.
-    pub(super) fn show(&self, group: &Name) -> Result<Vec<Renewal>, NetError> {
-        let left = self.left();
-        let mut groups = self.lock();
-        let Some(seen) = groups.get_mut(group) else { return Ok(Vec::new()) };
-        seen.presence.appear(left)?;
-        seen.shown = true;
-        tokio::spawn(seen.presence.clone().announce());
-        seen.presence.shown()
-    }
-
-    /// What is to be renewed when the addresses go, if there are any.
-    pub(super) fn hidden(&self, group: &Name) -> Option<Vec<Renewal>> {
-        self.lock().get(group).map(|seen| seen.presence.hidden())
-    }
-
-    /// The addresses go.
-    pub(super) fn hide(&self, group: &Name) {
-        if let Some(seen) = self.lock().get_mut(group) {
-            seen.shown = false;
-            if let Err(error) = seen.presence.vanish() {
-                tracing::warn!(%group, %error, "an address is not taken away");
+        for new in failover.addresses.iter().filter(|new| !group.presence.addresses().contains(new)) {
+            let is_ours = |group: &Group| group.presence.addresses().iter().any(|old| old.ip == new.ip);
+            match address::check(new) {
+                // The address only moves to another device.
+                Err(NetError::Taken { .. }) if groups.values().any(is_ours) => {}
+                result => result?,
             }
         }
+        Ok(())
     }
 
-    /// Nothing of the group runs any more.
-    pub(super) fn leave(&self, group: &Name) {
-        self.hide(group);
-        if let Some(seen) = self.lock().remove(group)
-            && let Err(error) = seen.presence.dismiss()
-        {
-            tracing::info!(%group, %error, "a group is not taken out from behind the gate");
+    /// Returns whether [`Network::update`] has seen this configuration, or the group does not run here.
+    pub(super) fn follows(&self, failover: &Failover) -> bool {
+        self.lock()
+            .get(&failover.group.name)
+            .is_none_or(|group| group.term.is_none() || group.matches(failover))
+    }
+
+    /// Takes over a group that an earlier daemon left running; `shown` if its addresses are up.
+    pub(super) fn find(
+        &self,
+        name: &Name,
+        term: Term,
+        directory: &TreeGroup,
+        failover: &Failover,
+        shown: bool,
+    ) {
+        match self.presence(directory, failover) {
+            Ok(presence) => {
+                self.lock().insert(name.clone(), Group { shown, ..Group::new(presence, directory, term) });
+            }
+            Err(error) => tracing::warn!(group = %name, %error, "cannot take over a group's network state"),
         }
     }
 
-    /// Somebody has taken away what was put up: it is put up again.
-    pub(super) fn mend(&self) -> Result<(), NetError> {
-        let Some(net) = &self.0.net else { return Ok(()) };
-        let (groups, left) = (self.lock(), self.left());
-        let presences: Vec<&Presence> = groups.values().map(|seen| &seen.presence).collect();
-        net.mend(&presences, left)?;
-        groups.values().filter(|seen| seen.shown).try_for_each(|seen| seen.presence.appear(left))
+    /// Makes the addresses and the gate of the running groups match their configuration. Returns events to record.
+    pub(super) fn update<'f>(&self, failovers: impl Iterator<Item = &'f Failover>) -> Vec<(Name, String)> {
+        let mut groups = self.lock();
+        let mut events = Vec::new();
+        for failover in failovers {
+            let name = &failover.group.name;
+            let Some(group) = groups.get_mut(name).filter(|group| group.term.is_some()) else { continue };
+            if let Err(error) = self.replace(group, failover) {
+                events.push((name.clone(), error.to_string()));
+            }
+        }
+        // This covers every group, because an address may have moved from one to another.
+        for (name, group) in groups.iter().filter(|(_, group)| group.term.is_some()) {
+            if let Err(error) = self.with_gate(&groups, || group.presence.admit_open(self.left())) {
+                events.push((name.clone(), error.to_string()));
+            }
+        }
+        events.extend(self.restore_all(&mut groups));
+        events
+    }
+
+    fn replace(&self, group: &mut Group, failover: &Failover) -> Result<(), NetError> {
+        let addresses = &failover.addresses;
+        if group.matches(failover) {
+            return Ok(());
+        }
+        let old = std::mem::replace(&mut group.presence, self.presence(&group.directory, failover)?);
+        let watch = |new: &Address| {
+            let known = old.addresses().iter().position(|old| old == new);
+            known.map_or_else(|| Watch { is_new: true, ..Watch::default() }, |at| group.watches[at].clone())
+        };
+        group.watches = addresses.iter().map(watch).collect();
+        group.bound = None;
+        old.addresses().iter().filter(|old| !addresses.contains(old)).try_for_each(address::remove)?;
+        old.give_way_to(&group.presence)
+    }
+
+    /// Restores the addresses that are missing and keeps the host's own addresses in front of ours. Returns events to record.
+    ///
+    /// Call it before each renewal: the keeper's message would recreate a deleted address whatever the state of its device.
+    pub(super) fn restore(&self) -> Vec<(Name, String)> {
+        self.restore_all(&mut self.lock())
+    }
+
+    fn restore_all(&self, groups: &mut Groups) -> Vec<(Name, String)> {
+        let (mut survey, mut events) = (None, Vec::new());
+        for (name, group) in groups {
+            let Some(term) = group.term.filter(|_| !self.left().is_zero()) else { continue };
+            let mut renewals = group.presence.hidden();
+            let mut announce = false;
+            let addresses = group.presence.addresses().iter().zip(&mut group.watches);
+            for (address, watch) in addresses.filter(|_| group.shown) {
+                match self.restore_one(address, watch, &mut survey) {
+                    Ok((renewal, was_missing)) => {
+                        renewals.push(renewal);
+                        announce |= was_missing;
+                        watch.problem = None;
+                        if !std::mem::take(&mut watch.is_new) && was_missing {
+                            events
+                                .push((name.clone(), format!("{address} was missing and has been restored")));
+                        }
+                    }
+                    Err(problem) if watch.problem.as_ref() == Some(&problem) => {}
+                    Err(problem) => events.push((name.clone(), watch.problem.insert(problem).clone())),
+                }
+            }
+            if announce {
+                tokio::spawn(group.presence.clone().announce());
+            }
+            if group.bound.as_ref() != Some(&renewals) {
+                if let Err(error) = self.0.lease.bind(name, term, &renewals) {
+                    events.push((name.clone(), error.to_string()));
+                }
+                group.bound = Some(renewals);
+            }
+        }
+        events
+    }
+
+    /// Returns the address's renewal and whether it was missing, or why it is not up.
+    fn restore_one(
+        &self,
+        address: &Address,
+        watch: &mut Watch,
+        survey: &mut Option<Survey>,
+    ) -> Result<(Renewal, bool), String> {
+        let text = |error: NetError| error.to_string();
+        let mut taken = survey.take().map_or_else(Survey::take, Ok).map_err(text)?;
+        let condition = taken.condition(address).map_err(text)?;
+        let now = clock::lasting();
+        if condition.has_host_address {
+            watch.host_address_seen = Some(now);
+        }
+        let waits = address.ip.is_ipv4()
+            && !condition.has_host_address
+            && watch.host_address_seen.is_some_and(|seen| now < seen + HOST_ADDRESS_TIMEOUT);
+        let was_missing = condition.renewal.is_none();
+        match condition.renewal {
+            Some(renewal) if !waits && !condition.displaces_host_address => {
+                // Nothing has changed, so the next address can use the same survey.
+                *survey = Some(taken);
+                return Ok((renewal, false));
+            }
+            Some(_) => address::remove(address).map_err(text)?,
+            None => {}
+        }
+        if waits {
+            return Err(format!("{address} is down until the host's own address in that subnet is back"));
+        }
+        address::put(address, self.left()).map_err(text)?;
+        Ok((address::renewal(address).map_err(text)?, was_missing))
+    }
+
+    /// Adds a group's addresses, announces them, and has the keeper renew them.
+    pub(super) fn show(&self, name: &Name) -> Result<(), String> {
+        let mut groups = self.lock();
+        let Some(group) = groups.get_mut(name) else { return Ok(()) };
+        if group.presence.addresses().is_empty() {
+            group.shown = true;
+            return Ok(());
+        }
+        let term = group.term.ok_or("the lease has expired")?;
+        // After a daemon restart the group is shown already, and `restore` looks after its addresses.
+        if !group.shown {
+            group.presence.appear(self.left()).map_err(|error| error.to_string())?;
+            group.shown = true;
+            let renewals = group.presence.shown().map_err(|error| error.to_string())?;
+            self.0.lease.bind(name, term, &renewals).map_err(|error| error.to_string())?;
+            group.bound = Some(renewals);
+        }
+        tokio::spawn(group.presence.clone().announce());
+        self.restore_all(&mut groups).iter().for_each(|(group, text)| tracing::warn!(%group, "{text}"));
+        Ok(())
+    }
+
+    /// Stops the renewal of a group's addresses, then removes them.
+    pub(super) fn hide(&self, name: &Name) {
+        let mut groups = self.lock();
+        let Some(group) = groups.get_mut(name) else { return };
+        let renewals = group.presence.hidden();
+        if let Some(Err(error)) = group.term.map(|term| self.0.lease.bind(name, term, &renewals)) {
+            tracing::warn!(group = %name, %error, "the keeper continues to renew addresses");
+        }
+        group.bound = Some(renewals);
+        group.remove_addresses(name);
+    }
+
+    /// Forgets a group that has no processes left.
+    pub(super) fn leave(&self, name: &Name) {
+        let Some(mut group) = self.lock().remove(name) else { return };
+        group.remove_addresses(name);
+        if let Err(error) = group.presence.dismiss() {
+            tracing::info!(group = %name, %error, "cannot remove a group from the gate");
+        }
+    }
+
+    /// Puts a cgroup behind the closed gate, so that it reaches only this host until the returned presence is dismissed.
+    pub(super) fn confine(&self, directory: &TreeGroup) -> Result<Presence, NetError> {
+        let presence = self.net()?.presence(directory.directory(), &[], true)?;
+        self.with_gate(&self.lock(), || presence.admit())?;
+        Ok(presence)
+    }
+
+    /// Raises the gate again after another program has removed it. Returns false if no group uses it.
+    pub(super) fn mend_gate(&self) -> Result<bool, NetError> {
+        let groups = self.lock();
+        let is_used = groups.values().any(|group| group.presence.has_gate());
+        if is_used {
+            self.raise(&groups)?;
+        }
+        Ok(is_used)
+    }
+
+    /// Runs an operation on the gate, and raises the gate first if it does not exist.
+    fn with_gate(
+        &self,
+        groups: &Groups,
+        operation: impl Fn() -> Result<(), NetError>,
+    ) -> Result<(), NetError> {
+        operation().or_else(|_| self.raise(groups).and_then(|()| operation()))
+    }
+
+    fn raise(&self, groups: &Groups) -> Result<(), NetError> {
+        let (live, expired): (Vec<&Group>, Vec<&Group>) =
+            groups.values().partition(|group| group.term.is_some());
+        self.net()?.mend(&live.iter().map(|group| &group.presence).collect::<Vec<_>>(), self.left())?;
+        expired.iter().try_for_each(|group| group.presence.admit())
+    }
+
+    fn presence(&self, directory: &TreeGroup, failover: &Failover) -> Result<Presence, NetError> {
+        if !failover.gate && failover.addresses.is_empty() {
+            return Ok(Presence::NONE);
+        }
+        self.net()?.presence(directory.directory(), &failover.addresses, failover.gate)
+    }
+
+    fn net(&self) -> Result<Net, NetError> {
+        Net::new(&self.0.run, &self.0.root)
     }
 
     fn left(&self) -> Duration {
         Time(self.0.deadline.load(Ordering::Relaxed)).since(clock::lasting())
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<Name, Seen>> {
+    fn lock(&self) -> MutexGuard<'_, Groups> {
         self.0.groups.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Group {
+    fn new(presence: Presence, directory: &TreeGroup, term: Term) -> Group {
+        let watches = vec![Watch::default(); presence.addresses().len()];
+        Group { presence, directory: directory.clone(), term: Some(term), shown: false, bound: None, watches }
+    }
+
+    fn matches(&self, failover: &Failover) -> bool {
+        self.presence.addresses() == failover.addresses && self.presence.has_gate() == failover.gate
+    }
+
+    fn remove_addresses(&mut self, name: &Name) {
+        self.shown = false;
+        if let Err(error) = self.presence.vanish() {
+            tracing::warn!(group = %name, %error, "cannot remove an address");
+        }
     }
 }

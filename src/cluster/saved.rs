@@ -6,12 +6,13 @@
 use std::fs;
 use std::io;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use woodward_engine::Time;
 use woodward_engine::cluster::config::Held;
 use woodward_engine::cluster::register::{Owner, Why};
-use woodward_engine::cluster::{Epoch, Saved, Term, Value};
+use woodward_engine::cluster::{Epoch, Saved, Term, Timing, Value};
 
 use crate::os::{clock, lease};
 use crate::store::codec::{self, Prefix};
@@ -35,6 +36,9 @@ struct Words {
     revision: u64,
     seen: u64,
     groups: Vec<HeldWords>,
+    /// `beat`, `hold` and `wait` as they are in effect. Older releases do not write them.
+    #[serde(default)]
+    timing: Option<[Duration; 3]>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -63,6 +67,11 @@ impl SavedFile {
         })
     }
 
+    /// Returns the timing that was in effect for the earlier daemon, if it recorded one.
+    pub(super) fn timing(&self) -> Option<Timing> {
+        self.words()?.timing.map(|[beat, hold, wait]| Timing { beat, hold, wait })
+    }
+
     /// The term of the last keeper on this host since it was booted. What that one ran is ended before anything begins.
     pub(super) fn own(&self) -> Term {
         let words = self.words().filter(|words| !words.boot.is_empty() && words.boot == boot());
@@ -74,7 +83,7 @@ impl SavedFile {
     }
 
     /// Writes it if it says something else than before; true: that could not be done the last time. An error is told once.
-    pub(super) fn write(&mut self, keeper: i32, saved: Option<Saved>) -> io::Result<bool> {
+    pub(super) fn write(&mut self, keeper: i32, saved: Option<Saved>, timing: Timing) -> io::Result<bool> {
         let words = saved.map(|saved| Words {
             keeper: name_of(keeper),
             boot: boot(),
@@ -82,6 +91,7 @@ impl SavedFile {
             revision: saved.revision,
             seen: saved.seen,
             groups: saved.groups.into_iter().map(held_words).collect(),
+            timing: Some([timing.beat, timing.hold, timing.wait]),
         });
         if words == self.written && !self.lost {
             return Ok(false);
@@ -147,6 +157,16 @@ pub(super) fn still_standing(saved: Saved, found: Option<&lease::Held>) -> Optio
     Some(Saved { deadline, ..saved })
 }
 
+/// Returns a timing that is safe to resume with when the earlier daemon did not record its own. That daemon may have accepted
+/// `wanted` without using it, but its `hold` was at least the time that is `left` of the lease.
+pub(super) fn cautious_timing(wanted: Timing, left: Duration) -> Timing {
+    if left >= wanted.hold {
+        return wanted;
+    }
+    let hold = left.max(Duration::from_millis(30));
+    Timing { beat: wanted.beat.min(hold / 3), hold, ..wanted }
+}
+
 fn boot() -> String {
     clock::boot().unwrap_or_default()
 }
@@ -168,16 +188,16 @@ mod tests {
         let of = |groups| Saved { term: Term(3), revision: 5, deadline: Time::default(), seen: 7, groups };
         let held = Held { group: "acs".into(), epoch: Epoch(7), up: true, stopping: None };
         let (before, after) = (of(vec![held]), of(Vec::new()));
-        assert!(matches!(file.write(keeper, Some(before.clone())), Ok(false)));
-        assert_eq!(file.read(keeper), Some(before));
+        assert!(matches!(file.write(keeper, Some(before.clone()), Timing::CALM), Ok(false)));
+        assert_eq!((file.read(keeper), file.timing()), (Some(before), Some(Timing::CALM)));
         // As on a full disk.
         let new = dir.path().join("cluster.new");
         fs::create_dir(&new).expect("it is in the way");
-        assert!(file.write(keeper, Some(after.clone())).is_err());
+        assert!(file.write(keeper, Some(after.clone()), Timing::CALM).is_err());
         assert_eq!(file.read(keeper), None, "the group has been given away");
-        assert!(matches!(file.write(keeper, Some(after.clone())), Ok(false)), "it was told");
+        assert!(matches!(file.write(keeper, Some(after.clone()), Timing::CALM), Ok(false)), "it was told");
         fs::remove_dir(&new).expect("there is room again");
-        assert!(matches!(file.write(keeper, Some(after.clone())), Ok(true)));
+        assert!(matches!(file.write(keeper, Some(after.clone()), Timing::CALM), Ok(true)));
         assert_eq!(file.read(keeper), Some(after));
     }
 }

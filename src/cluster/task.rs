@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
-use tokio::sync::oneshot;
+use tokio::sync::{RwLock, oneshot};
 use tokio::task::{JoinError, JoinSet};
 use woodward_engine::ReqId;
 use woodward_engine::Time;
@@ -21,12 +21,13 @@ use woodward_engine::cluster::{
     Cluster, Config, Effect, Epoch, Event, Fact, Name, Request, Term, Timing, View,
 };
 
+use super::changes::Changes;
 use super::handle::Ask;
 use super::life::{Life, Means, Word};
 use super::looks::AgentChecks;
 use super::mail::Mail;
 use super::network::Network;
-use super::saved::SavedFile;
+use super::saved::{SavedFile, cautious_timing};
 use super::{Prepared, config, failovers, fence, messages};
 use crate::os::lease::{Lease, LeaseEvent, Refusal};
 use crate::os::{Os, clock};
@@ -45,12 +46,16 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How long the probe of a group may take.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How often addresses are checked between lease renewals. A pause has no renewals.
+const ADDRESS_CHECK: Duration = Duration::from_secs(1);
+
 /// See the module.
 pub(super) struct Task {
     cluster: Cluster,
     effects: Vec<Effect>,
     node: Name,
-    timing: Timing,
+    /// The timing in effect, shared with [`Changes`].
+    timing: Arc<ArcSwap<Timing>>,
     kernel: Handle,
     record: Record,
     store: Arc<dyn Store>,
@@ -63,6 +68,8 @@ pub(super) struct Task {
     keeper: i32,
     saved: SavedFile,
     lives: HashMap<Name, UnboundedSender<Word>>,
+    /// Each life holds a read lock while it runs late `after_stop` hooks.
+    cleaning: Arc<RwLock<()>>,
     /// Everything that takes time; a panic in any of it is one of this task.
     jobs: JoinSet<()>,
     /// What jobs and lives have to say.
@@ -101,29 +108,49 @@ impl Task {
     ) -> (Task, Arc<ArcSwap<View>>) {
         let now = clock::lasting();
         let lasting = prepared.lease.found().is_some_and(|found| found.means.lengthens);
-        let Prepared { node, os, lease, run, after, settings, saved, file, plans, network, news, .. } =
-            prepared;
+        let Prepared {
+            node,
+            os,
+            lease,
+            run,
+            after,
+            settings,
+            site,
+            saved,
+            file,
+            plans,
+            network,
+            news,
+            groups: shared,
+        } = prepared;
         let config = Config { lasting, ..config(&node, &plans, after, &settings) };
         let of_kernel = kernel.clone();
         lease.on_fired(move |_| of_kernel.term_over());
-        let timing = config.timing;
         let groups: Vec<Name> = config.groups.iter().map(|group| group.name.clone()).collect();
         let running: HashMap<Name, _> = saved
             .iter()
-            .flat_map(|saved| saved.groups.iter().map(|held| (held.group.clone(), (held.epoch, saved.term))))
+            .flat_map(|saved| saved.groups.iter().map(|held| (held.group.clone(), held.epoch)))
             .collect();
         let cluster = match saved {
             Some(saved) => {
-                lease.resume(timing.hold);
+                // The keeper and the other nodes still go by the earlier daemon's timing.
+                let cautious = || cautious_timing(config.timing, saved.deadline.since(now));
+                let recorded = file.timing();
+                let timing = recorded.or_else(|| lasting.then(cautious)).unwrap_or(config.timing);
+                lease.resume(recorded.unwrap_or(config.timing).hold);
                 network.arm(saved.deadline);
-                Cluster::resume(config, saved, now)
+                let mut cluster = Cluster::resume(Config { timing, ..config.clone() }, saved, now);
+                cluster.configure(now, config);
+                cluster
             }
             None => Cluster::new(config, now),
         };
         let (heard, hearing) = unbounded_channel();
         let (read, reading) = unbounded_channel();
         let (keeper, leasing) = (os.keeper(), lease.events());
+        let cleaning = Arc::new(RwLock::new(()));
         let means = Means {
+            cleaning: cleaning.clone(),
             node: node.clone(),
             os: os.clone(),
             lease: lease.clone(),
@@ -140,7 +167,16 @@ impl Task {
             lives.insert(group, tell);
         }
         let view = Arc::new(ArcSwap::from_pointee(cluster.view()));
+        let timing = Arc::new(ArcSwap::from_pointee(cluster.timing()));
+        shared.review_changes_by(Box::new(Changes {
+            site,
+            lease: lease.clone(),
+            network: network.clone(),
+            view: view.clone(),
+            timing: timing.clone(),
+        }));
         let task = Task {
+            cleaning,
             cluster,
             effects: Vec::new(),
             node,
@@ -177,7 +213,11 @@ impl Task {
     /// Until this node has left.
     pub(super) async fn run(mut self, mut asks: UnboundedReceiver<Ask>, looks: AgentChecks) {
         self.jobs.spawn(looks.go_on());
+        // An earlier release may have accepted other addresses without using them.
+        self.update_network();
         self.turn(Event::Tick);
+        let mut address_check = tokio::time::interval(ADDRESS_CHECK);
+        address_check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         while !self.left {
             tokio::select! {
                 biased;
@@ -189,6 +229,15 @@ impl Task {
                 Some(ask) = asks.recv() => self.hear_request(ask),
                 Some(done) = self.jobs.join_next() => hear_job(done),
                 () = until(self.cluster.next_deadline()) => self.turn(Event::Tick),
+                _ = address_check.tick() => self.note_network(self.network.restore()),
+            }
+        }
+        // The daemon exits as soon as it has its answer, which would kill hooks that are still running.
+        let _idle = self.cleaning.write().await;
+        for (_, asked) in self.asked.drain() {
+            if let Asked::Leaver(answer) = asked {
+                // The caller may have gone away.
+                let _ = answer.send(Ok(()));
             }
         }
     }
@@ -197,7 +246,8 @@ impl Task {
     fn turn(&mut self, event: Event) {
         let mut effects = std::mem::take(&mut self.effects);
         self.cluster.handle(clock::lasting(), clock::wall(), event, &mut effects);
-        match self.saved.write(self.keeper, self.cluster.saved()) {
+        self.follow_timing();
+        match self.saved.write(self.keeper, self.cluster.saved(), self.cluster.timing()) {
             Ok(false) => {}
             Ok(true) => {
                 let text = "what the next daemon must know of the cluster is kept again";
@@ -217,6 +267,28 @@ impl Task {
         self.view.store(Arc::new(self.cluster.view()));
     }
 
+    /// Passes a change of the timing in effect on to everything that depends on it.
+    fn follow_timing(&self) {
+        let timing = self.cluster.timing();
+        if **self.timing.load() != timing {
+            self.timing.store(Arc::new(timing));
+            self.lease.resume(timing.hold);
+            self.lease.set_watchdog_timeout(timing.wait.saturating_sub(timing.hold));
+            self.store.set_beat(timing.beat);
+        }
+    }
+
+    fn update_network(&self) {
+        self.note_network(self.network.update(failovers(&self.kernel.heads())));
+    }
+
+    fn note_network(&self, events: Vec<(Name, String)>) {
+        for (group, text) in events {
+            self.record.fact(FactLine::note(clock::wall(), 0, &group, 0, "network_mended", text));
+            self.record.keep();
+        }
+    }
+
     fn carry_out(&mut self, effect: Effect) {
         match effect {
             Effect::Read => self.read_register(),
@@ -230,18 +302,20 @@ impl Task {
             }
             Effect::Lengthen { term, hold } => self.lease.lengthen(term, hold),
             Effect::Begin { term } => {
-                if let Err(error) = self.lease.begin(term, self.timing.hold) {
+                if let Err(error) = self.lease.begin(term, self.cluster.timing().hold) {
                     self.note("unguarded", format!("no deadline can be held: {error}"));
                     self.hear_later(Event::Unguarded);
                 }
             }
             Effect::Arm { term, number, deadline } => {
                 self.network.arm(deadline);
+                self.note_network(self.network.restore());
                 self.lease.arm(term, number, deadline);
             }
             Effect::End { term } => {
                 self.kernel.term_over();
                 self.lease.end(term);
+                self.network.expire();
             }
             Effect::Start { group, epoch, term } => self.tell_life(&group, Word::Start { epoch, term }),
             Effect::Keep { group, epoch } => self.tell_life(&group, Word::Keep { epoch }),
@@ -257,15 +331,7 @@ impl Task {
                 Some(Asked::Somebody(answer) | Asked::Leaver(answer)) => drop(answer.send(result)),
                 Some(Asked::Nobody) | None => {}
             },
-            Effect::Left => {
-                self.left = true;
-                for (_, asked) in self.asked.drain() {
-                    if let Asked::Leaver(answer) = asked {
-                        // As above.
-                        let _ = answer.send(Ok(()));
-                    }
-                }
-            }
+            Effect::Left => self.left = true,
             Effect::Fact(fact) => {
                 self.mail.tell(&fact);
                 self.tell(&fact);
@@ -416,8 +482,10 @@ impl Task {
     fn mend(&self, refused: Refusal) {
         let Refusal { messages, errno } = refused;
         let why = std::io::Error::from_raw_os_error(errno);
-        let text = match self.network.mend() {
-            Ok(()) => format!("{messages} of its parts were gone ({why}): it is put up again"),
+        self.note_network(self.network.restore());
+        let text = match self.network.mend_gate() {
+            Ok(false) => return,
+            Ok(true) => format!("{messages} of its parts were gone ({why}): it is put up again"),
             Err(error) => {
                 format!("{messages} of its parts were gone ({why}), and it is not put up again: {error}")
             }
@@ -427,6 +495,7 @@ impl Task {
 
     /// Nothing of any group runs by right any more.
     fn over(&mut self) {
+        self.network.expire();
         for life in self.lives.values() {
             // A life ends with this task alone.
             let _ = life.send(Word::Over);
@@ -444,6 +513,7 @@ impl Task {
                 let config = config(&self.node, &plans, self.after, &self.settings);
                 self.cluster.configure(clock::lasting(), config);
                 self.turn(Event::Tick);
+                self.update_network();
             }
             _ => {
                 let group = news.group.clone();

@@ -72,7 +72,9 @@ pub(super) async fn of(
     if !settings.watchdog_device.as_os_str().is_empty() {
         watchdog(os, settings, first)?;
     }
-    let prepared = prepared.with_settings(&version(settings));
+    let watchdog = !settings.watchdog_device.as_os_str().is_empty();
+    let site = crate::plan::failover::Site { members: settings.etcd.0.len(), watchdog };
+    let prepared = prepared.with_settings(&version(settings)).with_site(site);
     let mail = Mail::start(mail_of(settings, &node), os.clone()).map_err(wrong)?;
     Ok(Some(Member { prepared, store: Arc::new(store), mail }))
 }

@@ -152,7 +152,9 @@ impl Lease {
         // vanish from a node whose beats are only slow.
         let coarse = self.term.as_ref().is_some_and(|term| term.hold < COARSE);
         let least = u64::from(coarse && left > 0);
-        for group in &mut self.groups {
+        // A group of an earlier term may still be bound while its processes die. Its addresses must not come back.
+        let current = self.term.map(|term| term.number);
+        for group in self.groups.iter_mut().filter(|group| when == When::End || Some(group.term) == current) {
             for message in group.messages.iter_mut().filter(|message| message.when == when) {
                 if let Err(errno) = self.sockets.send(message, left, least) {
                     self.refused =

@@ -548,6 +548,18 @@ impl Lease {
         Ok(())
     }
 
+    /// Sets the watchdog's timeout for the next time the device is opened.
+    #[cfg(feature = "full")]
+    pub(crate) fn set_watchdog_timeout(&self, timeout: Duration) {
+        self.watch().lock().watchdog.iter_mut().for_each(|watchdog| watchdog.timeout = timeout);
+    }
+
+    /// Returns whether the keeper has the watchdog device open. Its timeout cannot be changed then.
+    #[cfg(feature = "full")]
+    pub(crate) fn feeds_watchdog(&self) -> bool {
+        self.watch().lock().standing.means & renewals::WATCHDOG != 0
+    }
+
     /// Hands the device to the keeper, if there is one, something is bound, and the keeper has none.
     fn give_watchdog(&self) {
         let mut known = self.watch().lock();

@@ -255,6 +255,7 @@ impl Handle {
             Wanted::Set(set) => with_set(&applied, set, &plans).map(|proposal| vec![proposal]),
         };
         let proposals = tokio::task::spawn_blocking(read).await.map_err(|_| Refused::Closed)??;
+        self.check_failover(&proposals.iter().map(|proposal| proposal.plan.clone()).collect::<Vec<_>>())?;
         if !dry && proposals.len() > 1 {
             // Who is refused is so before another one has changed.
             for proposal in &proposals {
@@ -285,6 +286,7 @@ impl Handle {
                 tokio::task::spawn_blocking(move || explained(forecast, applied.as_deref(), &written));
             reloads.push(Reload { forecast: explained.await.map_err(|_| Refused::Closed)?, done });
         }
+        self.finish_failover(&running).await;
         if let Some(path) = save {
             self.save_set(&path)?;
         }

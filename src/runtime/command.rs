@@ -3,7 +3,7 @@
 
 use std::fs::File;
 use std::io::{Read, Write};
-use std::os::fd::OwnedFd;
+use std::os::fd::{OwnedFd, RawFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -86,37 +86,51 @@ pub(crate) async fn run(
     input: &[u8],
     within: Duration,
 ) -> Result<Ended, String> {
-    let until = Instant::now() + within;
     let cannot = |error: &dyn std::fmt::Display| format!("cannot make a pipe: {error}");
     let (read, write) = nix::unistd::pipe2(OFlag::O_CLOEXEC).map_err(|error| cannot(&error))?;
     fcntl(&write, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).map_err(|error| cannot(&error))?;
     let input = &input[..input.len().min(MAX_INPUT)];
     File::from(write).write_all(input).map_err(|error| cannot(&error))?;
+    // Descriptors from 3 on are what a launch has to give; the shell makes one its standard input and is gone.
+    let script = ["/bin/sh", "-c", "exec \"$@\" <&3 3<&-", "sh"].map(str::to_owned);
+    let program = Program {
+        path: name.into(),
+        command: script.into_iter().chain(command.iter().cloned()).collect(),
+        environment: Arc::new(crate::os::own_environment().collect()),
+        identity: Identity::default(),
+        working_directory: None,
+        directories: Vec::new(),
+        stdin: Stdin::Null,
+        resources: Default::default(),
+        sandbox: Default::default(),
+        bound: Default::default(),
+    };
+    run_program(os, program, Vec::new(), vec![(3, Arc::new(read))], within).await
+}
+
+/// Runs a program like [`run`] does, with additional variables and descriptors.
+pub(crate) async fn run_program(
+    os: &Os,
+    program: Program,
+    additions: Vec<(&'static str, String)>,
+    descriptors: Vec<(RawFd, Arc<OwnedFd>)>,
+    within: Duration,
+) -> Result<Ended, String> {
+    let until = Instant::now() + within;
+    let cannot = |error: &dyn std::fmt::Display| format!("cannot make a pipe: {error}");
     let (reader, writer) = std::io::pipe().map_err(|error| cannot(&error))?;
     let mut output = pipe::Receiver::from_owned_fd(reader.into()).map_err(|error| cannot(&error))?;
 
     let (sender, mut events) = unbounded_channel();
     let generation = generation();
-    // Descriptors from 3 on are what a launch has to give; the shell makes one its standard input and is gone.
-    let script = ["/bin/sh", "-c", "exec \"$@\" <&3 3<&-", "sh"].map(str::to_owned);
+    let name = &*program.path.clone();
     os.launch(Launch {
-        program: Arc::new(Program {
-            path: name.into(),
-            command: script.into_iter().chain(command.iter().cloned()).collect(),
-            environment: Arc::new(crate::os::own_environment().collect()),
-            identity: Identity::default(),
-            working_directory: None,
-            directories: Vec::new(),
-            stdin: Stdin::Null,
-            resources: Default::default(),
-            sandbox: Default::default(),
-            bound: Default::default(),
-        }),
+        program: Arc::new(program),
         generation,
         role: Role::Main,
-        additions: Vec::new(),
+        additions,
         output: Some(Arc::new(OwnedFd::from(writer))),
-        descriptors: vec![(3, Arc::new(read))],
+        descriptors,
         kill: KillMode::Group,
         sink: Box::new(move |event| {
             // Nobody listens any more when it was given up.

@@ -11,12 +11,14 @@
 //! ([`Handle::term_over`]) before it hears of any of these ends: it stops the trees without patience, so that no supervisor
 //! takes for a crash, and starts again, what may not run.
 
+pub(crate) mod changes;
+pub(crate) mod pending_hooks;
 pub mod token;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use tokio::sync::mpsc::UnboundedSender;
 use woodward_engine::effect::TreeEnd;
@@ -80,6 +82,11 @@ struct Shared {
     node: String,
     news: Option<UnboundedSender<News>>,
     tokens: Mutex<HashMap<Arc<str>, Token>>,
+    /// The groups whose lease has expired since they were last activated.
+    expired: Mutex<HashSet<Arc<str>>>,
+    /// The run state, where [`pending_hooks`] are recorded.
+    run: OnceLock<PathBuf>,
+    review: OnceLock<Box<dyn changes::Review>>,
 }
 
 /// The variable in which `woodward ocf` hands the fencing token over to `woodward run`.
@@ -89,7 +96,7 @@ impl Groups {
     /// Without a cluster of woodward's own, for trees that another one starts: they find the token that it was started with.
     pub fn given(node: &str, trees: impl IntoIterator<Item = (Arc<str>, Token)>) -> Groups {
         let tokens = Mutex::new(trees.into_iter().collect());
-        Groups(Arc::new(Shared { node: node.to_owned(), news: None, tokens }))
+        Groups(Arc::new(Shared { node: node.to_owned(), tokens, ..Shared::default() }))
     }
 
     /// For this node; `news` goes to the cluster. `running`: groups that go on where an earlier daemon left them.
@@ -99,12 +106,32 @@ impl Groups {
         running: impl IntoIterator<Item = (Arc<str>, Token)>,
     ) -> Groups {
         let tokens = Mutex::new(running.into_iter().collect());
-        Groups(Arc::new(Shared { node: node.to_owned(), news: Some(news), tokens }))
+        Groups(Arc::new(Shared { node: node.to_owned(), news: Some(news), tokens, ..Shared::default() }))
     }
 
     /// The token of a group, from now on.
     pub fn give(&self, group: &Arc<str>, token: Token) {
         self.lock().insert(group.clone(), token);
+    }
+
+    /// Makes services record their pending `after_stop` hooks below this directory.
+    #[cfg(feature = "full")]
+    pub(crate) fn keep_hooks_in(&self, run: &std::path::Path) {
+        self.0.run.get_or_init(|| run.to_owned());
+    }
+
+    /// Returns where a service records its pending hooks; `None` if it does not depend on a lease.
+    pub(super) fn hooks_directory(&self, path: &str) -> Option<&PathBuf> {
+        self.0.run.get().filter(|_| self.lock().contains_key(root(path)))
+    }
+
+    /// Returns whether the lease of this service's group has expired.
+    pub(super) fn is_expired(&self, path: &str) -> bool {
+        self.expired().contains(root(path))
+    }
+
+    fn expired(&self) -> MutexGuard<'_, HashSet<Arc<str>>> {
+        self.0.expired.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Groups of woodward's own cluster that have a token.
@@ -154,6 +181,7 @@ impl Handle {
     /// Starts a group's tree under this token. What becomes of it is told.
     pub fn activate(&self, group: &Arc<str>, token: Token) {
         let epoch = token.epoch;
+        self.groups.expired().remove(group);
         self.groups.give(group, token);
         self.inbox.post(Input::Activate { group: group.clone(), epoch });
     }
@@ -182,6 +210,8 @@ impl Handle {
 
     /// Everything of all groups was killed, or is going to be right after this call: no tree of them may restart anything.
     pub fn term_over(&self) {
+        let groups = self.groups.tokens();
+        self.groups.expired().extend(groups.into_iter().map(|(group, _)| group));
         self.inbox.post(Input::TermOver);
     }
 }

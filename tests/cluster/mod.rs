@@ -2,6 +2,7 @@
 //! a host happens, and a witness with the one true clock says whether two of them ever worked at once.
 
 mod alerts;
+mod apply;
 mod array;
 mod bed;
 mod commands;
@@ -10,6 +11,9 @@ mod diagnosis;
 mod engines;
 mod fault;
 mod guards;
+mod late_hooks;
+mod namespace;
+mod network;
 mod nodes;
 mod pacemaker;
 mod proof;

@@ -11,7 +11,10 @@
 //! * IPv6: without duplicate address detection (`IFA_F_NODAD`): it would take a second, and the former owner's right is
 //!   over. Its preferred lifetime is 0, so that nobody on this host uses it as a source who did not ask for it.
 //! * No route of its own (`IFA_F_NOPREFIXROUTE`) where the device already has an address in a network around it: that has one.
+//! * Of the IPv4 addresses of one subnet on a device, the first is the *primary*. Only the primary gets a route, and deleting it
+//!   deletes the others. So the host's address must stay in front of ours: see [`Survey::condition`] and [`remove`].
 
+use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
@@ -21,17 +24,22 @@ use super::{NetError, Renewal, Unit, lasting};
 use crate::plan::failover::Address;
 
 const RTM_GETLINK: u16 = 18;
+const RTM_SETLINK: u16 = 19;
 const RTM_NEWADDR: u16 = 20;
 const RTM_DELADDR: u16 = 21;
 const RTM_GETADDR: u16 = 22;
 const IFLA_ADDRESS: u16 = 1;
 const IFLA_IFNAME: u16 = 3;
+const IFLA_AF_SPEC: u16 = 26;
+const IFLA_INET_CONF: u16 = 1;
+const IPV4_DEVCONF_PROMOTE_SECONDARIES: u16 = 20;
 const IFA_ADDRESS: u16 = 1;
 const IFA_LOCAL: u16 = 2;
 const IFA_LABEL: u16 = 3;
 const IFA_CACHEINFO: u16 = 6;
 const IFA_FLAGS: u16 = 8;
 const IFA_PROTO: u16 = 11;
+const IFA_F_SECONDARY: u32 = 0x01;
 const IFA_F_NODAD: u32 = 0x02;
 const IFA_F_NOPREFIXROUTE: u32 = 0x200;
 /// Who has put an address up: above what the kernel uses itself, and nobody's else as far as is known.
@@ -52,6 +60,8 @@ pub(super) struct Device {
     /// `IFF_*`.
     pub flags: u32,
     pub mac: Vec<u8>,
+    /// The value of `net.ipv4.conf.DEVICE.promote_secondaries`.
+    promotes: bool,
 }
 
 /// An address that is up.
@@ -61,16 +71,72 @@ struct Held {
     ip: IpAddr,
     prefix: u8,
     ours: bool,
+    /// `IFA_F_*`.
+    flags: u32,
+}
+
+impl Held {
+    /// Returns whether `other` is a secondary address that the kernel would delete together with this one.
+    fn leads(&self, other: &Held) -> bool {
+        self.ip.is_ipv4()
+            && self.flags & IFA_F_SECONDARY == 0
+            && other.flags & IFA_F_SECONDARY != 0
+            && (self.index, self.prefix) == (other.index, other.prefix)
+            && contains(self.ip, self.prefix, other.ip)
+    }
+}
+
+/// The state of one virtual address on this host.
+pub(crate) struct Condition {
+    /// The message with which the keeper renews it; `None` if it is not on its device.
+    pub renewal: Option<Renewal>,
+    /// The device has an address of the host's own in a network that contains it.
+    pub has_host_address: bool,
+    /// It is the primary address, and an address of the host's own depends on it.
+    pub displaces_host_address: bool,
+}
+
+/// A snapshot of the host's addresses, so that checking many virtual addresses costs one dump.
+pub(crate) struct Survey {
+    kernel: Kernel,
+    held: Vec<Held>,
+    devices: HashMap<String, Option<u32>>,
+}
+
+impl Survey {
+    pub fn take() -> Result<Survey, NetError> {
+        let kernel = Kernel::route().map_err(NetError::Unknown)?;
+        let held = list(&kernel).map_err(NetError::Unknown)?;
+        Ok(Survey { kernel, held, devices: HashMap::new() })
+    }
+
+    pub fn condition(&mut self, address: &Address) -> Result<Condition, NetError> {
+        if !self.devices.contains_key(&address.device) {
+            let found = device(&self.kernel, &address.device).map_err(NetError::Unknown)?;
+            self.devices.insert(address.device.clone(), found.map(|device| device.index));
+        }
+        let index = self.devices[&address.device];
+        let on_device = || self.held.iter().filter(|held| Some(held.index) == index);
+        let own =
+            on_device().find(|held| held.ours && (held.ip, held.prefix) == (address.ip, address.prefix));
+        let of_host = || on_device().filter(|held| !held.ours);
+        let has_host_address = of_host().any(|held| contains(held.ip, held.prefix, address.ip));
+        Ok(Condition {
+            renewal: own.map(|own| message(address, own.index, flags(address, has_host_address))),
+            has_host_address,
+            displaces_host_address: own.is_some_and(|own| of_host().any(|held| own.leads(held))),
+        })
+    }
 }
 
 /// Whether an address could be put up.
-pub(super) fn check(address: &Address) -> Result<(), NetError> {
+pub(crate) fn check(address: &Address) -> Result<(), NetError> {
     let kernel = Kernel::route().map_err(NetError::Unknown)?;
     place(&kernel, address).map(|_| ())
 }
 
 /// Puts an address up for `left`, or gives it that time if it is up.
-pub(super) fn put(address: &Address, left: Duration) -> Result<(), NetError> {
+pub(crate) fn put(address: &Address, left: Duration) -> Result<(), NetError> {
     let kernel = Kernel::route().map_err(NetError::Unknown)?;
     let (device, flags) = place(&kernel, address)?;
     let message = lasting(&message(address, device.index, flags), left);
@@ -79,25 +145,39 @@ pub(super) fn put(address: &Address, left: Duration) -> Result<(), NetError> {
 }
 
 /// What renews it.
-pub(super) fn renewal(address: &Address) -> Result<Renewal, NetError> {
+pub(crate) fn renewal(address: &Address) -> Result<Renewal, NetError> {
     let kernel = Kernel::route().map_err(NetError::Unknown)?;
     let (device, flags) = place(&kernel, address)?;
     Ok(message(address, device.index, flags))
 }
 
-/// Takes it down, if it is up and ours.
-pub(super) fn remove(address: &Address) -> Result<(), NetError> {
+/// Removes the address if it is ours. All other addresses stay.
+pub(crate) fn remove(address: &Address) -> Result<(), NetError> {
     let kernel = Kernel::route().map_err(NetError::Unknown)?;
     let held = list(&kernel).map_err(NetError::Unknown)?;
     for one in held.iter().filter(|one| one.ip == address.ip && one.ours) {
-        match kernel.ask(removal(address, one.index, one.prefix).bytes()) {
+        match delete(&kernel, address, one, held.iter().any(|other| one.leads(other))) {
             // It has gone by itself meanwhile.
             Err(e) if e.raw_os_error() == Some(libc::EADDRNOTAVAIL) => {}
             Err(why) => return Err(NetError::Address { what: "take down", address: address.clone(), why }),
-            Ok(_) => {}
+            Ok(()) => {}
         }
     }
     Ok(())
+}
+
+/// Deletes one address. The kernel keeps its secondaries only with `promote_secondaries`, so that is enabled meanwhile.
+fn delete(kernel: &Kernel, address: &Address, one: &Held, has_secondaries: bool) -> io::Result<()> {
+    let must_enable =
+        has_secondaries && !by_index(kernel, one.index).is_some_and(|(device, _)| device.promotes);
+    if must_enable {
+        set_promotes(kernel, one.index, true)?;
+    }
+    let deleted = kernel.ask(removal(address, one.index, one.prefix).bytes()).map(drop);
+    if must_enable {
+        set_promotes(kernel, one.index, false)?;
+    }
+    deleted
 }
 
 /// The device of an address, if it is up there and ours.
@@ -118,13 +198,19 @@ fn place(kernel: &Kernel, address: &Address) -> Result<(Device, u32), NetError> 
     let held = list(kernel).map_err(NetError::Unknown)?;
     let other = |h: &&Held| h.ip == address.ip && (!h.ours || h.index != device.index);
     if let Some(other) = held.iter().find(other) {
-        let on = name(kernel, other.index).unwrap_or_else(|| format!("interface {}", other.index));
+        let on = by_index(kernel, other.index)
+            .map_or_else(|| format!("interface {}", other.index), |(_, name)| name);
         return Err(NetError::Taken { address: address.clone(), on });
     }
     let around = |h: &Held| h.index == device.index && !h.ours && contains(h.ip, h.prefix, address.ip);
-    let route = if held.iter().any(around) { IFA_F_NOPREFIXROUTE } else { 0 };
+    let flags = flags(address, held.iter().any(around));
+    Ok((device, flags))
+}
+
+fn flags(address: &Address, has_host_address: bool) -> u32 {
+    let route = if has_host_address { IFA_F_NOPREFIXROUTE } else { 0 };
     let detection = if address.ip.is_ipv6() { IFA_F_NODAD } else { 0 };
-    Ok((device, route | detection))
+    route | detection
 }
 
 fn message(address: &Address, index: u32, flags: u32) -> Renewal {
@@ -181,27 +267,50 @@ fn device(kernel: &Kernel, name: &str) -> io::Result<Option<Device>> {
     }
 }
 
-/// The name of a device.
-fn name(kernel: &Kernel, index: u32) -> Option<String> {
+/// Returns a device and its name.
+fn by_index(kernel: &Kernel, index: u32) -> Option<(Device, String)> {
     let mut fixed = [0; 16];
     fixed[4..8].copy_from_slice(&index.to_ne_bytes());
     let answers = kernel.ask(Message::new(RTM_GETLINK, 0, &fixed).bytes()).ok()?;
-    answers.iter().find_map(|(_, body)| link(body)).map(|(_, name)| name)
+    answers.iter().find_map(|(_, body)| link(body))
 }
 
 fn link(body: &[u8]) -> Option<(Device, String)> {
     let word = |at: usize| Some(u32::from_ne_bytes(body.get(at..at + 4)?.try_into().ok()?));
     let kind = u16::from_ne_bytes(body.get(2..4)?.try_into().ok()?);
-    let mut device = Device { index: word(4)?, kind, flags: word(8)?, mac: Vec::new() };
+    let mut device = Device { index: word(4)?, kind, flags: word(8)?, mac: Vec::new(), promotes: false };
     let mut name = String::new();
     for (kind, value) in attributes(body.get(16..)?) {
         match kind {
             IFLA_ADDRESS => device.mac = value.to_vec(),
             IFLA_IFNAME => name = text(value),
+            IFLA_AF_SPEC => device.promotes = promotes(value).unwrap_or(false),
             _ => {}
         }
     }
     Some((device, name))
+}
+
+/// Reads `promote_secondaries` from a device's `IFLA_AF_SPEC`, where the IPv4 settings are an array of 32-bit values.
+fn promotes(families: &[u8]) -> Option<bool> {
+    let (_, inet) = attributes(families).find(|(family, _)| i32::from(*family) == libc::AF_INET)?;
+    let (_, settings) = attributes(inet).find(|(kind, _)| *kind == IFLA_INET_CONF)?;
+    let value = settings.chunks_exact(4).nth(usize::from(IPV4_DEVCONF_PROMOTE_SECONDARIES) - 1)?;
+    Some(value != [0; 4])
+}
+
+fn set_promotes(kernel: &Kernel, index: u32, on: bool) -> io::Result<()> {
+    let mut fixed = [0; 16];
+    fixed[4..8].copy_from_slice(&index.to_ne_bytes());
+    let mut message = Message::new(RTM_SETLINK, 0, &fixed);
+    message.nest(IFLA_AF_SPEC, |families| {
+        families.nest(libc::AF_INET as u16, |inet| {
+            inet.nest(IFLA_INET_CONF, |settings| {
+                settings.add(IPV4_DEVCONF_PROMOTE_SECONDARIES, &u32::from(on).to_ne_bytes());
+            });
+        });
+    });
+    kernel.ask(message.bytes()).map(drop)
 }
 
 /// All addresses of this network namespace.
@@ -236,7 +345,7 @@ fn address(body: &[u8]) -> Option<Held> {
     let six = i32::from(*body.first()?) == libc::AF_INET6;
     ours |= six && flags & IFA_F_NODAD != 0 && preferred == 0 && valid != FOR_EVER;
     // IPv6 has no local address unless there is a peer.
-    Some(Held { index, ip: local.or(peer)?, prefix, ours })
+    Some(Held { index, ip: local.or(peer)?, prefix, ours, flags })
 }
 
 fn text(value: &[u8]) -> String {

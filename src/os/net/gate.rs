@@ -73,8 +73,8 @@ pub(super) struct Gate {
 /// A group, as the gate knows it.
 #[derive(Clone, Debug)]
 pub(super) struct Member {
-    /// Number of its control group.
-    cgroup: u64,
+    /// The inode of its cgroup; `None` if only addresses are meant.
+    cgroup: Option<u64>,
     addresses: Vec<IpAddr>,
 }
 
@@ -83,12 +83,19 @@ impl Member {
     pub fn new(directory: &Path, addresses: &[IpAddr]) -> Result<Member, NetError> {
         let found = std::fs::metadata(directory);
         let cgroup = found.map_err(|why| NetError::Gate { what: "put a group behind", why })?.ino();
-        Ok(Member { cgroup, addresses: addresses.to_vec() })
+        Ok(Member { cgroup: Some(cgroup), addresses: addresses.to_vec() })
+    }
+
+    /// Returns the elements that `other` does not have.
+    pub fn without(&self, other: &Member) -> Member {
+        let addresses = self.addresses.iter().filter(|ip| !other.addresses.contains(ip)).copied().collect();
+        Member { cgroup: self.cgroup.filter(|_| self.cgroup != other.cgroup), addresses }
     }
 
     /// Its elements: family of the table, sets of those behind the gate and of those for whom it is open, key.
     fn elements(&self) -> Vec<(u8, &'static str, &'static str, Vec<u8>)> {
-        let mut all = vec![(NFPROTO_INET, "groups", "open", self.cgroup.to_ne_bytes().to_vec())];
+        let mut all = Vec::new();
+        all.extend(self.cgroup.map(|cgroup| (NFPROTO_INET, "groups", "open", cgroup.to_ne_bytes().to_vec())));
         for ip in &self.addresses {
             let key = octets(*ip);
             match ip {
@@ -124,9 +131,17 @@ impl Gate {
         }
         send(end(batch).bytes(), "raise")?;
         for (member, left) in members {
-            send(&lasting(&self.renewal(member), *left), "open")?;
+            self.open(member, *left)?;
         }
         Ok(())
+    }
+
+    /// Opens the gate for a group for the given time.
+    pub fn open(&self, member: &Member, left: Duration) -> Result<(), NetError> {
+        if left.is_zero() {
+            return Ok(());
+        }
+        send(&lasting(&self.renewal(member), left), "open")
     }
 
     /// Takes it away, if it is there.

@@ -25,13 +25,14 @@
 //!           lease.unbind; Presence::dismiss      out of the gate
 //! deadline  (keeper)                        kills, then sends the `end` of each renewal
 //! refused   Net::mend                       the keeper was refused a renewal: somebody has flushed the ruleset
+//! each beat address::Survey                addresses that were removed from outside are restored
 //! leave     Net::clear
 //! ```
 //!
 //! All calls ask the kernel and return at once, unless somebody else holds its locks (a driver that is being reset, a
 //! ruleset of many thousand lines): they are short, and may be made on any thread.
 
-mod address;
+pub(crate) mod address;
 mod announce;
 mod gate;
 mod message;
@@ -196,6 +197,9 @@ impl Net {
 }
 
 impl Presence {
+    /// The presence of a group that has neither a gate nor addresses.
+    pub(crate) const NONE: Presence = Presence { gate: None, addresses: Vec::new() };
+
     /// Whether the addresses could be put up: their devices are there and up, and nobody else has them on this host.
     pub fn check(&self) -> Result<(), NetError> {
         self.addresses.iter().try_for_each(address::check)
@@ -204,6 +208,28 @@ impl Presence {
     /// Puts the group behind the gate, which is closed for it until the keeper opens it.
     pub fn admit(&self) -> Result<(), NetError> {
         self.gate.as_ref().map_or(Ok(()), |(gate, member)| gate.admit(member))
+    }
+
+    /// Puts a group that is already running behind the gate. The gate is opened first, so that no packet is dropped.
+    pub(crate) fn admit_open(&self, left: Duration) -> Result<(), NetError> {
+        self.gate.as_ref().map_or(Ok(()), |(gate, member)| gate.open(member, left))?;
+        self.admit()
+    }
+
+    /// Removes from the gate whatever `next`, the group's new presence, does not have.
+    pub(crate) fn give_way_to(&self, next: &Presence) -> Result<(), NetError> {
+        match (&self.gate, &next.gate) {
+            (Some((gate, member)), Some((_, next))) => gate.dismiss(&member.without(next)),
+            _ => self.dismiss(),
+        }
+    }
+
+    pub(crate) fn has_gate(&self) -> bool {
+        self.gate.is_some()
+    }
+
+    pub(crate) fn addresses(&self) -> &[Address] {
+        &self.addresses
     }
 
     /// Takes it out from behind the gate.

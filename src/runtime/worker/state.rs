@@ -296,6 +296,7 @@ impl WorkerState {
         if let Err(error) = worker.context.os.limit(&worker.child.path, &worker.child.plan.resources) {
             worker.say(WorkerEvent::Note("limits_missing", format!("its limits do not hold: {error}")));
         }
+        worker.record_hooks(0);
         // Somebody may have been killed while no daemon was there.
         let before = worker.context.os.killed_for_memory_before(&worker.child.path, generation.0);
         let starved = worker.starved().map(|now| before.unwrap_or(now));
@@ -507,6 +508,12 @@ impl WorkerState {
     /// Another plan of the same process.
     pub(in crate::runtime) fn replan(&self, plan: WorkerRef) {
         *self.later.lock().unwrap_or_else(PoisonError::into_inner) = Some(plan);
+        if !matches!(
+            self.step(),
+            Step::Opening | Step::Listening | Step::After(_) | Step::Sweeping | Step::Closing | Step::Over
+        ) {
+            self.record_hooks(0);
+        }
     }
 
     /// The condition holds.

@@ -10,6 +10,7 @@ use crate::plan::container::TIDYING;
 use crate::plan::{KillMode, Probe};
 use crate::record::format;
 use crate::runtime::command;
+use crate::runtime::groups::pending_hooks::PendingHooks;
 use crate::runtime::worker::{StartError, WorkerEvent, commands, probing};
 
 impl WorkerState {
@@ -55,6 +56,9 @@ impl WorkerState {
         let (aim, helper) = self.aim_and_helper();
         if aim != Aim::Run {
             return Some(self.ends(Outcome::Ended(Exit::Code(0))));
+        }
+        if n == 0 && matches!(helper, Helper::Idle) {
+            self.record_hooks(0);
         }
         let hook = self.child.plan.before_start.get(n);
         match (helper, hook) {
@@ -262,7 +266,14 @@ impl WorkerState {
         let hook = plan.after_stop.get(n);
         let (aim, helper) = self.aim_and_helper();
         let is_late = aim == Aim::Kill || self.lock().overdue;
-        match (helper, hook) {
+        let is_refused =
+            matches!(&helper, Helper::Over(Err(error)) if matches!(**error, SpawnError::NoRight));
+        let has_succeeded = matches!(helper, Helper::Over(Ok(ExitStatus::Code(0))));
+        if is_refused || (self.context.groups.is_expired(&self.child.path) && !has_succeeded) {
+            // The remaining hooks stay on record, and the cluster runs them when no process of the group is left.
+            return Some(Step::Sweeping);
+        }
+        let next = match (helper, hook) {
             (_, None) => Some(Step::Sweeping),
             (Helper::Idle, Some(command)) if is_late && self.context.os.room_for_starts() == 0 => {
                 let text = format!("after_stop {}: not run, too many others were being started", command[0]);
@@ -293,7 +304,32 @@ impl WorkerState {
                 }
                 Some(Step::After(n + 1))
             }
+        };
+        match next {
+            Some(Step::After(next)) => self.record_hooks(next),
+            Some(_) => self.record_hooks(usize::MAX),
+            None => {}
         }
+        next
+    }
+
+    /// Records that the `after_stop` hooks from index `first` on have yet to run, if the service depends on a lease.
+    pub(super) fn record_hooks(&self, first: usize) {
+        let groups = &self.context.groups;
+        let Some(run) = groups.hooks_directory(&self.child.path) else { return };
+        let plan = self.plan();
+        // Our own hooks remove a container or stop a unit, which the next start does too.
+        let commands = plan.after_stop.iter().skip(first).filter(|command| !is_own(command));
+        let variables = groups.additions(&self.child.path).into_iter();
+        let hooks = PendingHooks {
+            path: self.child.path.to_string(),
+            generation: self.generation.0,
+            commands: commands.cloned().collect(),
+            environment: self.child.plan.environment.to_vec(),
+            group_variables: variables.map(|(name, value)| (name.to_owned(), value)).collect(),
+            shutdown: self.child.shutdown,
+        };
+        hooks.save(run);
     }
 
     /// Kills what hooks left behind; whether nothing is left.

@@ -1,0 +1,70 @@
+//! Runs `after_stop` hooks after the lease has expired.
+//!
+//! The keeper starts nothing of a group without a lease, so these hooks run in a cgroup of their own. Another node may already
+//! run the group. The hooks therefore get the old fencing token and, if the group uses the gate, cannot reach other hosts.
+
+use woodward_engine::cluster::Name;
+
+use super::life::Means;
+use crate::os::net::Presence;
+use crate::os::{ExitStatus, TreeGroup, clock};
+use crate::record::fact::FactLine;
+use crate::runtime::command;
+use crate::runtime::groups::pending_hooks::PendingHooks;
+
+/// Runs all pending hooks of a group, in reverse order of its tree file.
+pub(super) async fn run(means: &Means, group: &Name) {
+    let mut pending = PendingHooks::of_group(&means.run, group);
+    if pending.is_empty() {
+        return;
+    }
+    let Some(plan) = means.kernel.plan_of(group) else { return };
+    let position = |hooks: &PendingHooks| {
+        let planned = hooks.path.split('#').next();
+        plan.workers.iter().position(|worker| Some(worker.path.as_str()) == planned)
+    };
+    pending.sort_by_key(position);
+    let name = format!("+after_stop-{group}");
+    let directory = means.os.tree_group(&name);
+    let has_gate = plan.failover.as_ref().is_some_and(|failover| failover.gate);
+    for mut hooks in pending.into_iter().rev() {
+        let worker = position(&hooks).map(|at| &plan.workers[at]);
+        let deadline = clock::now() + hooks.timeout();
+        while let Some(hook) = hooks.commands.first() {
+            let attempt = async {
+                let worker = worker.ok_or("not run: the service is no longer in the tree file")?;
+                let gate = confine(means, directory.as_ref().filter(|_| has_gate))?;
+                let (program, additions) = hooks.late_program(&format!("{name}/hook"), worker, hook);
+                let timeout = deadline.since(clock::now());
+                let ended = command::run_program(&means.os, program, additions, Vec::new(), timeout).await;
+                if let Err(error) = gate.dismiss() {
+                    tracing::info!(%group, %error, "cannot remove a hook from the gate");
+                }
+                let ended = ended?;
+                if ended.status == ExitStatus::Code(0) { Ok(()) } else { Err(ended.describe()) }
+            };
+            if let Err(why) = attempt.await {
+                let why = crate::plan::hide(&plan.secrets, &why);
+                let text = format!("after_stop {}, run after the lease expired: {why}", hook[0]);
+                let record = means.kernel.record();
+                record.fact(FactLine::note(
+                    clock::wall(),
+                    0,
+                    &hooks.path,
+                    hooks.generation,
+                    "hook_failed",
+                    text,
+                ));
+                record.keep();
+            }
+            hooks.commands.remove(0);
+            hooks.save(&means.run);
+        }
+    }
+}
+
+fn confine(means: &Means, directory: Option<&TreeGroup>) -> Result<Presence, String> {
+    let Some(directory) = directory else { return Ok(Presence::NONE) };
+    directory.make().map_err(|error| format!("not run: cannot create its cgroup: {error}"))?;
+    means.network.confine(directory).map_err(|error| format!("not run: {error}"))
+}

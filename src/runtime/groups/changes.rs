@@ -1,0 +1,57 @@
+//! The part of an apply that concerns `[failover]`: checks before it, and notes about what does not take effect at once.
+
+use std::sync::Arc;
+
+use crate::os::clock;
+use crate::plan::Plan;
+use crate::record::fact::FactLine;
+use crate::runtime::Handle;
+use crate::runtime::apply::Refused;
+
+/// How the cluster takes part in an apply.
+pub(crate) trait Review: Send + Sync {
+    /// Returns why the `proposed` trees cannot replace the `running` trees of the same names.
+    fn check(&self, running: &[Arc<Plan>], proposed: &[Arc<Plan>]) -> Result<(), String>;
+
+    /// Waits until the change from `old` to `new` is in effect. Returns a note for each part of it that needs something else.
+    fn finish<'a>(&'a self, old: &'a Plan, new: &'a Plan) -> Notes<'a>;
+}
+
+/// See [`Review::finish`].
+pub(crate) type Notes<'a> = std::pin::Pin<Box<dyn Future<Output = Vec<String>> + Send + 'a>>;
+
+#[cfg(feature = "full")]
+impl super::Groups {
+    pub(crate) fn review_changes_by(&self, review: Box<dyn Review>) {
+        self.0.review.get_or_init(|| review);
+    }
+}
+
+impl Handle {
+    /// Refuses changes of `[failover]` that cannot take effect. Call it with all trees of an apply, before any is changed.
+    pub(in crate::runtime) fn check_failover(&self, proposed: &[Arc<Plan>]) -> Result<(), Refused> {
+        let Some(review) = self.groups.0.review.get() else { return Ok(()) };
+        review.check(&self.heads(), proposed).map_err(|why| Refused::Broken(format!("cannot apply: {why}")))
+    }
+
+    /// Waits for the changes of `[failover]` since `before`, and records an event for each that is still pending.
+    pub(in crate::runtime) async fn finish_failover(&self, before: &[Arc<Plan>]) {
+        for new in self.heads() {
+            let id = &new.tree.id;
+            let Some(old) = before.iter().find(|old| old.tree.id == *id) else { continue };
+            let mut notes = match self.groups.0.review.get() {
+                Some(review) => review.finish(old, &new).await,
+                None => Vec::new(),
+            };
+            if old.pacemaker != new.pacemaker {
+                let note =
+                    "[failover] takes effect when you load the output of `woodward pacemaker generate` again";
+                notes.push(note.to_owned());
+            }
+            for note in notes {
+                self.record()
+                    .fact(FactLine::note(clock::wall(), 0, id, 0, "applied", note).with("pending", true));
+            }
+        }
+    }
+}

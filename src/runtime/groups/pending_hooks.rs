@@ -1,0 +1,110 @@
+//! The `after_stop` hooks that services of failover groups still have to run, recorded in the run state.
+//!
+//! A service's record is written before its first process starts and shrinks as its hooks finish. A record that remains when
+//! no process of the group is left means that the lease expired first, or that the keeper died. The cluster then runs the hooks.
+
+use std::fs;
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+/// The hooks that one service has not run yet.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct PendingHooks {
+    pub path: String,
+    pub generation: u64,
+    pub commands: Vec<Vec<String>>,
+    /// The service's environment, which differs from the tree file's for an instance with arguments.
+    pub environment: Vec<(String, String)>,
+    /// The group's variables, with the fencing token under which the service ran.
+    pub group_variables: Vec<(String, String)>,
+    /// The service's `shutdown` time.
+    pub shutdown: Option<Duration>,
+}
+
+impl PendingHooks {
+    /// Writes the record, or removes it if no command is left.
+    pub fn save(&self, run: &Path) {
+        if let Err(error) = self.write(&file(run, &self.path)) {
+            tracing::warn!(path = %self.path, %error, "cannot record the pending after_stop hooks");
+        }
+    }
+
+    fn write(&self, file: &Path) -> io::Result<()> {
+        if self.commands.is_empty() {
+            return match fs::remove_file(file) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+                result => result,
+            };
+        }
+        fs::create_dir_all(file.parent().unwrap_or(file))?;
+        let new = file.with_extension("new");
+        let mut options = fs::File::options();
+        // The environment may contain secrets.
+        options.write(true).create(true).truncate(true).mode(0o600);
+        options.open(&new)?.write_all(&serde_json::to_vec(self)?)?;
+        fs::rename(new, file)
+    }
+}
+
+#[cfg(feature = "full")]
+impl PendingHooks {
+    /// Returns the records of all services of a group.
+    pub fn of_group(run: &Path, group: &str) -> Vec<PendingHooks> {
+        let files =
+            fs::read_dir(directory(run, group)).into_iter().flatten().flatten().map(|entry| entry.path());
+        let files = files.filter(|file| file.extension().is_none());
+        files.filter_map(|file| serde_json::from_slice(&fs::read(file).ok()?).ok()).collect()
+    }
+
+    /// Returns how long the hooks may take together. A service that is killed without a grace period still gets some time.
+    pub fn timeout(&self) -> Duration {
+        self.shutdown.unwrap_or(crate::runtime::apply::HOOK_TIMEOUT).max(Duration::from_secs(5))
+    }
+
+    /// Returns one hook as a program called `name` that needs no lease, and the variables to add to its environment.
+    pub fn late_program(
+        &self,
+        name: &str,
+        worker: &crate::plan::WorkerPlan,
+        command: &[String],
+    ) -> (crate::os::Program, Vec<(&'static str, String)>) {
+        let is_overridden = |name: &String| self.group_variables.iter().any(|(other, _)| other == name);
+        let own = self.environment.iter().filter(|(name, _)| !is_overridden(name));
+        let program = crate::os::Program {
+            path: name.into(),
+            command: command.to_vec(),
+            environment: std::sync::Arc::new(own.chain(&self.group_variables).cloned().collect()),
+            identity: worker.identity.clone(),
+            working_directory: worker.working_directory.clone(),
+            directories: Vec::new(),
+            stdin: crate::plan::Stdin::Null,
+            resources: worker.resources.clone(),
+            sandbox: worker.sandbox.clone(),
+            bound: crate::plan::Bound::No,
+        };
+        let generation = self.generation.to_string();
+        let additions = [
+            ("WOODWARD_LEASE", "expired"),
+            ("WOODWARD_PATH", &self.path),
+            ("WOODWARD_GENERATION", &generation),
+            ("SERVICE_RESULT", "signal"),
+            ("EXIT_CODE", "killed"),
+            ("EXIT_STATUS", "KILL"),
+        ];
+        (program, additions.map(|(name, value)| (name, value.to_owned())).into())
+    }
+}
+
+fn directory(run: &Path, group: &str) -> PathBuf {
+    run.join("after-stop").join(group)
+}
+
+/// The name is an FNV-1a hash, because a service's path can be longer than a file name and the next release must find the file.
+fn file(run: &Path, path: &str) -> PathBuf {
+    let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
+    directory(run, super::root(path)).join(format!("{:016x}", path.bytes().fold(0xcbf2_9ce4_8422_2325, step)))
+}

@@ -1,0 +1,66 @@
+//! A fixture: real nodes and a real etcd in a network namespace of the test's own.
+
+use std::process::Command;
+
+use serde_json::Value;
+
+use crate::support::bed::Bed;
+use crate::support::etcd::Etcd;
+
+/// Runs a test in a new network namespace that has the device `v0` with the host address 10.9.0.1/24.
+pub fn in_a_network(test: fn(&Etcd)) {
+    let thread = std::thread::spawn(move || {
+        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).expect("this test needs root");
+        for command in
+            ["link set lo up", "link add v0 type veth peer name v1", "link set v0 up", "link set v1 up"]
+        {
+            ip(command);
+        }
+        ip("addr add 10.9.0.1/24 dev v0");
+        test(&Etcd::of(1));
+    });
+    if let Err(panic) = thread.join() {
+        std::panic::resume_unwind(panic);
+    }
+}
+
+/// Runs a command that must succeed, and returns its output.
+pub fn output(program: &str, arguments: &str) -> String {
+    let out = Command::new(program).args(arguments.split(' ')).output().expect("the program is installed");
+    assert!(out.status.success(), "{program} {arguments}: {out:?}");
+    String::from_utf8_lossy(&out.stdout).into_owned()
+}
+
+pub fn ip(arguments: &str) -> String {
+    output("ip", arguments)
+}
+
+pub fn has_address(address: &str) -> bool {
+    ip("-o addr").contains(&format!(" {address}/"))
+}
+
+/// Starts a node with the tree `g.toml`, in which `DIR` stands for the node's directory, and waits until it has joined.
+pub fn node(etcd: &Etcd, name: &str, tree: &str) -> Bed {
+    let mut bed = Bed::new();
+    bed.settings(&format!("node = \"{name}\"\netcd = [\"{}\"]\n", etcd.url(0)));
+    bed.write("g.toml", &tree.replace("DIR", &bed.path().display().to_string()));
+    bed.run(&["g.toml"]);
+    bed.wait("the node to join", |bed| events(bed).contains("\"cluster_joined\""));
+    bed
+}
+
+pub fn events(bed: &Bed) -> String {
+    String::from_utf8_lossy(&bed.client(&["events", "--json"]).stdout).into_owned()
+}
+
+pub fn cluster_status(bed: &Bed) -> Value {
+    serde_json::from_slice(&bed.client(&["cluster", "status", "--json"]).stdout).unwrap_or_default()
+}
+
+/// Waits until `bed` sees the group up on this node.
+pub fn wait_until_on(bed: &Bed, node: &str) {
+    bed.wait(&format!("the group to be up on {node}"), |bed| {
+        let group = &cluster_status(bed)["groups"][0];
+        group["node"] == node && group["phase"] == "active"
+    });
+}
