@@ -96,8 +96,7 @@ pub fn explain(Status { row, verdict }: Status<'_>, now: u64, zone: i32) -> Stri
             None => labelled(),
         },
         (Condition::Failed | Condition::Stopped, State::Waiting) => labelled(),
-        (Condition::Failed, State::Stopped) if is_service && why.is_empty() => labelled(),
-        (Condition::Failed, State::Stopped) if is_service => with("failed", &why),
+        (Condition::Failed, State::Stopped) if is_service => labelled(),
         _ => why,
     }
 }

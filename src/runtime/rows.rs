@@ -138,7 +138,10 @@ impl Annotations {
                     .unwrap_or("ended");
                 account.map_or(last.to_owned(), |account| {
                     let period = span(Duration::from_secs(account.period.into()));
-                    format!("{last}, {} times in {period}", account.intensity.saturating_add(1))
+                    match account.intensity {
+                        0 => format!("{last}, and no restart is allowed"),
+                        allowed => format!("{last}, {} times in {period}", allowed.saturating_add(1)),
+                    }
                 })
             }
             _ => return,
@@ -395,6 +398,12 @@ fn shown_reason(row: &view::Row, state: State, annotation: Option<&Annotation>) 
     if is_down && row.stopped_by_hand && !reason.as_ref().is_some_and(|text| text.starts_with(STOPPED_BY)) {
         let who = annotation.and_then(|annotation| annotation.hand.as_ref());
         return Some(format!("{STOPPED_BY}{}", who.map_or("hand".to_owned(), Who::to_string)));
+    }
+    // A temporary service goes down with its restart group, but does not come back with it.
+    if let (State::Parked, Some(sibling)) =
+        (state, reason.as_ref().and_then(|text| text.strip_prefix("restarted with ")))
+    {
+        return Some(format!("stopped with {sibling} and not restarted"));
     }
     let is_declared_success = state == State::Stopped
         && row.key.is_some()

@@ -2,6 +2,7 @@
 
 mod acting;
 mod asking;
+mod conditions;
 mod first_day;
 mod guarantees;
 mod refusing;

@@ -163,6 +163,25 @@ fn an_etcd_that_wants_a_login_is_not_called_absent() {
 }
 
 #[test]
+fn a_parked_service_degrades_its_group_on_every_node_until_it_is_started() {
+    let tree = patient() + "limit = { intensity = 0, period = \"1h\", exhausted = \"park\" }\n";
+    let mut night = Night::new(Etcd::of(1));
+    let one = night.node("n1", &tree);
+    night.wait_until_up(one);
+    let two = night.node("n2", &tree);
+    let wait_for = |condition: &str| {
+        night.nodes[two].wait(condition, |bed| sheet(bed)["groups"][0]["condition"] == condition)
+    };
+    wait_for("healthy");
+    kill(night.nodes[one].pid("acs/a"), libc::SIGKILL);
+    wait_for("degraded");
+    let text = night.status(two);
+    assert!(text.contains("on n2: degraded") && text.contains("0 of 1 up: acs/a has failed"), "{text}");
+    night.nodes[one].ask(&["start", "acs/a"]);
+    wait_for("healthy");
+}
+
+#[test]
 fn a_dead_node_is_not_called_fenced_before_it_is() {
     let tree = patient().replacen("gate", "fencing = { command = [\"false\"] }\ngate", 1);
     let mut night = Night::new(Etcd::of(1));

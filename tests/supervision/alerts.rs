@@ -238,3 +238,20 @@ fn what_a_person_stops_is_no_news() {
     bed.ask(&["shutdown"]);
     assert!(!told.exists(), "{}", bed.read("mail"));
 }
+
+#[test]
+fn a_temporary_service_that_fails_raises_an_alert() {
+    let (hook, hooks) = server(http);
+    let mut bed = Bed::new();
+    bed.settings(&format!("webhook = \"http://127.0.0.1:{hook}/x\"\n"));
+    bed.write(
+        "tree.toml",
+        "id = \"t\"\n[[child]]\nid = \"a\"\nrestart = \"temporary\"\ncommand = \"sleep 1000\"\n",
+    );
+    bed.run(&["tree.toml"]);
+    bed.wait_until_up();
+    crate::support::bed::kill(bed.pid("t/a"), libc::SIGKILL);
+    let text = heard(&hooks, "the webhook");
+    assert!(text.contains("t/a has failed") && text.contains("SIGKILL"), "{text}");
+    bed.stop();
+}

@@ -225,3 +225,19 @@ fn a_daemon_that_does_not_answer_is_named_by_what_is_about_all() {
     drop(silent);
     bed.stop();
 }
+
+#[test]
+fn the_console_reports_a_tree_that_gave_up_after_its_daemon_has_exited() {
+    let mut bed = Bed::up(&TREE.replace("strategy", "intensity = 0\nstrategy"));
+    let state = bed.path().join("state").display().to_string();
+    kill(bed.pid("t/first"), libc::SIGKILL);
+    bed.wait_for_the_end();
+    let console = Console::start(&bed, &["--state", &state]);
+    let text = console.ask("GET /metrics", &[&console.key()], "").body;
+    assert_eq!(value(&text, "woodward_up"), Some(0.0), "{text}");
+    assert_eq!(
+        value(&text, "woodward_condition{tree=\"t\",path=\"t\",condition=\"failed\"}"),
+        Some(1.0),
+        "{text}"
+    );
+}

@@ -231,8 +231,9 @@ impl<'a> Forest<'a> {
             return None;
         }
         let path = &supervisor.path;
+        let is_blamed = gave_up(supervisor).is_some_and(|cause| cause.contains(&format!("{}: ", row.path)));
         Some(match self.verdicts[above].condition {
-            Failed if has_exceeded_limit(row) || gave_up(row).is_some() => {
+            Failed if is_blamed || has_exceeded_limit(row) || gave_up(row).is_some() => {
                 Verdict::new(Failed, sentence(&format!("It made its supervisor {path} give up"), cause(row)))
             }
             Failed => Verdict::new(Failed, format!("It is down because its supervisor {path} has failed.")),
