@@ -72,7 +72,7 @@ pub(crate) async fn succeed(
             Ok(ended) => ended.describe(),
             Err(why) => why,
         };
-        return Err((command.join(" "), why));
+        return Err((crate::secrets::hide_arguments(&[], command).join(" "), why));
     }
     Ok(())
 }
