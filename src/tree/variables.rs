@@ -257,14 +257,17 @@ impl Variables {
             let name =
                 &rest[..rest.find(|c: char| !(c.is_ascii_alphanumeric() || c == '_')).unwrap_or(rest.len())];
             let tail = &rest[name.len()..];
-            let set = self.env(name).map(Datum::Text);
+            let value = self.env(name);
+            let missing = if value.is_some() { "is empty" } else { "is not set" };
+            // As in a shell, `:-` and `:?` treat an empty variable like an unset one.
+            let set = value.filter(|value| !value.is_empty()).map(Datum::Text);
             if let Some(default) = tail.strip_prefix(":-") {
                 return set
                     .map_or_else(|| self.pieces(span, default, context), Ok)
                     .map_err(|fault| fault.all(inner));
             }
             if let Some(message) = tail.strip_prefix(":?") {
-                return set.ok_or_else(|| here(0..inner.len(), format!("{name} is not set: {message}")));
+                return set.ok_or_else(|| here(0..inner.len(), format!("{name} {missing}: {message}")));
             }
         }
         let expression = expression::parse(inner).map_err(|wrong| Fault::Here {
