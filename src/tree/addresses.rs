@@ -26,8 +26,9 @@ pub fn tcp(text: &str) -> Result<String, Misread> {
     match host {
         "" | "*" => Ok(format!("127.0.0.1:{port}")),
         _ if host.contains(char::is_whitespace) => Err(wrong("has a blank in it")),
-        _ if host.contains(':') && !host.starts_with('[') => Ok(format!("[{host}]:{port}")),
-        _ => Ok(text.to_owned()),
+        _ if is_host(host) => Ok(text.to_owned()),
+        _ if is_host(&format!("[{host}]")) => Ok(format!("[{host}]:{port}")),
+        _ => Err(wrong("has no valid host name or address")),
     }
 }
 
@@ -35,10 +36,16 @@ pub fn tcp(text: &str) -> Result<String, Misread> {
 pub fn http(text: &str) -> Result<String, Misread> {
     let wrong = |what: &str| Misread::new(format!("\"{text}\" {what}"));
     let parts = |rest: &str| {
-        let end = rest.find(['/', '?']).unwrap_or(rest.len());
+        let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
         (rest[..end].to_owned(), rest[end..].to_owned())
     };
     let has_port = |host: &str| host.rsplit(']').next().is_some_and(|tail| tail.contains(':'));
+    if parts(text.split_once("://").map_or(text, |(_, rest)| rest)).0.contains('@') {
+        // The URL is not quoted, because it probably contains a password.
+        return Err(Misread::new(
+            "an http probe cannot send a user name or password; use an `exec` probe such as curl".to_owned(),
+        ));
+    }
     if let Some(rest) = text.strip_prefix("https://") {
         let (host, _) = parts(rest);
         let address = if has_port(&host) { host } else { format!("{host}:443") };
@@ -52,13 +59,35 @@ pub fn http(text: &str) -> Result<String, Misread> {
         return Err(wrong("does not begin with http://"));
     };
     let (host, path) = parts(rest);
-    if !has_port(&host) && !host.is_empty() && !host.contains(char::is_whitespace) {
+    if path.contains(|c: char| c == ' ' || c.is_control()) {
+        return Err(wrong("contains a space or control character; write a space as %20"));
+    }
+    if !has_port(&host) && is_host(&host) {
         return Ok(text.to_owned());
     }
     match tcp(&host) {
         Ok(address) if has_port(&host) => Ok(format!("http://{address}{path}")),
-        _ => Err(wrong("names no host that could be asked")),
+        _ => Err(wrong("has no valid host and port")),
     }
+}
+
+/// Returns whether `host` is a host name, an IPv4 address, or an IPv6 address in brackets.
+fn is_host(host: &str) -> bool {
+    // The argument of a template is not known yet.
+    if host.contains("${") {
+        return true;
+    }
+    if let Some(inner) = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
+        return inner.split('%').next().is_some_and(|address| address.parse::<std::net::Ipv6Addr>().is_ok());
+    }
+    let labels = || host.strip_suffix('.').unwrap_or(host).split('.');
+    let is_label =
+        |label: &str| !label.is_empty() && label.chars().all(|c| c.is_alphanumeric() || "-_".contains(c));
+    let is_numeric = labels().count() >= 4 && host.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
+    if is_numeric {
+        return labels().count() == 4 && labels().all(|label| label.parse::<u8>().is_ok());
+    }
+    labels().all(is_label)
 }
 
 /// `corbaloc::127.0.0.1:3000/Manager`.
@@ -118,6 +147,18 @@ mod tests {
             ("http:///x", "wrong"),
             ("http://a:99999/", "wrong"),
             ("ftp://a/", "wrong"),
+            ("http://a:81?x=1", "http://a:81?x=1"),
+            ("http://a:81#top", "http://a:81#top"),
+            ("http://a/users/@me", "http://a/users/@me"),
+            ("http://user:password@a/", "wrong"),
+            ("http://user:password@a:81/", "wrong"),
+            ("http://user@a/", "wrong"),
+            ("http://a/b c", "wrong"),
+            ("http://a/b\r\n", "wrong"),
+            ("http://a:80:81/", "wrong"),
+            ("http://[::1/", "wrong"),
+            ("http://a;81/", "wrong"),
+            ("http://127.0.0.1.8080/", "wrong"),
         ] {
             assert_eq!(answer(http(text)), expected, "{text}");
         }

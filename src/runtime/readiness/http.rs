@@ -1,52 +1,178 @@
-//! An HTTP GET is answered. A tiny client of its own: one request, one status line, `http` only.
+//! The `http` probe. It behaves like the kubelet's, and has a minimal client of its own because the small build has no other.
+
+use std::io;
+use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use super::{NotReady, net};
 
-/// Longest status line that is read.
-const MAX_STATUS_LINE: u64 = 1024;
+/// The longest response head that is read.
+const MAX_HEAD: usize = 32 << 10;
+/// This much of the body is read before the connection is closed.
+const MAX_BODY: usize = 10 << 10;
+/// The connection is closed after this time even if the body is incomplete.
+const BODY_TIMEOUT: Duration = Duration::from_secs(2);
+/// The number of redirects that are followed.
+const MAX_REDIRECTS: usize = 10;
 
-/// A GET of `url` answers 2xx or 3xx, or exactly `status` if that is given.
+/// Succeeds if a GET of `url` returns 2xx or 3xx, or exactly `status` if that is given. Redirects to the same host are followed.
 pub(crate) async fn http(url: &str, status: Option<u16>) -> Result<(), NotReady> {
-    let Some((address, host, path)) = split(url) else {
+    let Some(mut target) = Target::of(url) else {
         return Err(NotReady::new(format!("{url}: not an http:// URL")));
     };
-    let got = get(&address, host, path).await.map_err(|e| NotReady::because(url, &e))?;
-    let wanted = match status {
-        Some(status) => got == status,
-        None => (200..400).contains(&got),
-    };
-    if wanted { Ok(()) } else { Err(NotReady::new(format!("{url}: status {got}"))) }
+    let mut what = url.to_owned();
+    for _ in 0..=MAX_REDIRECTS {
+        let follows =
+            |got| matches!(got, 301..=303 | 307 | 308) && status.is_none_or(|wanted| wanted / 100 != 3);
+        let (got, location) =
+            get(&target, follows).await.map_err(|error| NotReady::because(&what, &error))?;
+        if let Some(next) = location.and_then(|location| target.redirected(&location)) {
+            let authority = if next.authority == target.authority { "" } else { &next.authority };
+            // The query may contain a token.
+            what = format!("{url}: redirected to {authority}{}", next.path_without_query());
+            target = next;
+            continue;
+        }
+        let wanted = status.map_or((200..400).contains(&got), |status| got == status);
+        return if wanted { Ok(()) } else { Err(NotReady::new(format!("{what}: status {got}"))) };
+    }
+    Err(NotReady::new(format!("{url}: more than {MAX_REDIRECTS} redirects")))
 }
 
-/// `http://host[:port][/path]` as the address to connect to, the `Host` header and the path.
-fn split(url: &str) -> Option<(String, &str, &str)> {
-    let rest = url.strip_prefix("http://")?;
-    let (host, path) = match rest.find('/') {
-        Some(slash) => rest.split_at(slash),
-        None => (rest, "/"),
-    };
-    let has_port = host.rsplit(']').next().is_some_and(|tail| tail.contains(':'));
-    let address = if has_port { host.to_owned() } else { format!("{host}:80") };
-    (!host.is_empty()).then_some((address, host, path))
+/// The parts of a URL that a request needs.
+#[derive(Debug)]
+struct Target {
+    /// `host` or `host:port`.
+    authority: String,
+    /// The path with its query.
+    path: String,
 }
 
-async fn get(address: &str, host: &str, path: &str) -> std::io::Result<u16> {
-    let mut stream = net::connect(address).await?;
-    let request =
-        format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: woodward\r\nConnection: close\r\n\r\n");
+impl Target {
+    fn of(url: &str) -> Option<Target> {
+        let rest = url.strip_prefix("http://")?.split('#').next()?;
+        let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+        let path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
+        (!authority.is_empty()).then(|| Target { authority: authority.to_owned(), path })
+    }
+
+    fn host_and_port(&self) -> (&str, &str) {
+        self.authority
+            .rsplit_once(':')
+            .filter(|(_, port)| !port.contains(']'))
+            .unwrap_or((&self.authority, "80"))
+    }
+
+    fn path_without_query(&self) -> &str {
+        self.path.split('?').next().unwrap_or_default()
+    }
+
+    /// Resolves a `Location` header. Returns `None` if it points to another host or another scheme.
+    fn redirected(&self, location: &str) -> Option<Target> {
+        let (authority, path) = (&self.authority, self.path_without_query());
+        let has_scheme = location.split(['/', '?', '#']).next().is_some_and(|first| first.contains(':'));
+        let url = match location.as_bytes() {
+            _ if location.contains(char::is_control) => return None,
+            _ if has_scheme => location.to_owned(),
+            [b'/', b'/', ..] => format!("http:{location}"),
+            [b'/', ..] => format!("http://{authority}{location}"),
+            [b'?', ..] => format!("http://{authority}{path}{location}"),
+            _ => format!("http://{authority}{}/{location}", path.rsplit_once('/')?.0),
+        };
+        let next = Target::of(&url.replace(' ', "%20"))?;
+        next.host_and_port().0.eq_ignore_ascii_case(self.host_and_port().0).then_some(next)
+    }
+}
+
+/// Returns the status of the response, and its `Location` header if `follows` accepts the status.
+async fn get(target: &Target, follows: impl Fn(u16) -> bool) -> io::Result<(u16, Option<String>)> {
+    let (Target { authority, path }, (host, port)) = (target, target.host_and_port());
+    let mut stream = net::connect(&format!("{host}:{port}")).await?;
+    let request = format!(
+        "GET {path} HTTP/1.1\r\nHost: {authority}\r\nUser-Agent: woodward\r\nConnection: close\r\n\r\n"
+    );
     stream.write_all(request.as_bytes()).await?;
-    let mut head = Vec::new();
-    let mut answer = stream.take(MAX_STATUS_LINE);
-    while !head.contains(&b'\n') {
-        if answer.read_buf(&mut head).await? == 0 {
-            return Err(std::io::ErrorKind::UnexpectedEof.into());
+    let mut response = Response { stream, bytes: Vec::new() };
+    let mut status = response.status().await?;
+    // An interim response, such as 103 Early Hints, precedes the real one.
+    while matches!(status, 100 | 102..=199) {
+        let head = response.head().await?;
+        response.bytes.drain(..head);
+        status = response.status().await?;
+    }
+    let mut location = None;
+    if follows(status) && response.head().await.is_ok() {
+        location = response.header("location");
+    }
+    // Closing now would give the service a broken pipe. The result does not wait, because a slow body is not a failure.
+    tokio::spawn(tokio::time::timeout(BODY_TIMEOUT, response.finish()));
+    Ok((status, location))
+}
+
+/// A response and the bytes of it that have been read.
+struct Response {
+    stream: TcpStream,
+    bytes: Vec<u8>,
+}
+
+impl Response {
+    async fn read_more(&mut self, limit: usize) -> io::Result<()> {
+        if self.bytes.len() >= limit {
+            return Err(not_http());
+        }
+        self.bytes.reserve(1024);
+        match self.stream.read_buf(&mut self.bytes).await? {
+            0 => Err(io::ErrorKind::UnexpectedEof.into()),
+            _ => Ok(()),
         }
     }
-    let line = String::from_utf8_lossy(&head);
-    let status = line.strip_prefix("HTTP/1.").and_then(|l| l.split_ascii_whitespace().nth(1)?.parse().ok());
-    status.ok_or_else(|| std::io::Error::new(std::io::ErrorKind::InvalidData, "the answer is not HTTP"))
+
+    async fn status(&mut self) -> io::Result<u16> {
+        while !self.bytes.contains(&b'\n') {
+            self.read_more(MAX_HEAD).await?;
+        }
+        let text = String::from_utf8_lossy(&self.bytes);
+        let code = text.strip_prefix("HTTP/1.").and_then(|rest| rest.split_ascii_whitespace().nth(1));
+        code.and_then(|code| code.parse().ok()).ok_or_else(not_http)
+    }
+
+    /// Reads the whole head and returns its length.
+    async fn head(&mut self) -> io::Result<usize> {
+        loop {
+            let mut length = 0;
+            for line in self.bytes.split_inclusive(|byte| *byte == b'\n') {
+                length += line.len();
+                if matches!(line, b"\r\n" | b"\n") {
+                    return Ok(length);
+                }
+            }
+            self.read_more(MAX_HEAD).await?;
+        }
+    }
+
+    fn header(&self, name: &str) -> Option<String> {
+        let text = String::from_utf8_lossy(&self.bytes);
+        let mut headers =
+            text.lines().take_while(|line| !line.is_empty()).filter_map(|line| line.split_once(':'));
+        headers.find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value.trim().to_owned())
+    }
+
+    /// Reads the rest of the response, up to [`MAX_BODY`].
+    async fn finish(mut self) -> io::Result<()> {
+        let head = self.head().await?;
+        let length = self.header("content-length").and_then(|length| length.parse::<usize>().ok());
+        let end = head + length.unwrap_or(MAX_BODY).min(MAX_BODY);
+        while self.bytes.len() < end && (length.is_some() || !self.bytes.ends_with(b"\n0\r\n\r\n")) {
+            self.read_more(end).await?;
+        }
+        Ok(())
+    }
+}
+
+fn not_http() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, "the answer is not HTTP")
 }
 
 #[cfg(test)]
@@ -76,6 +202,8 @@ mod tests {
         check("HTTP/1.1 503 Busy\r\n\r\n", None, Err("status 503")).await;
         check("HTTP/1.1 401 No\r\n\r\n", Some(401), Ok(())).await;
         check("HTTP/1.1 200 OK\r\n\r\n", Some(204), Err("status 200")).await;
+        check("HTTP/1.1 103 Early Hints\r\n\r\nHTTP/1.1 200 OK\r\n\r\n", None, Ok(())).await;
+        check("HTTP/1.1 301 Moved\r\nLocation: /x\r\n\r\n", Some(301), Ok(())).await;
         check("SSH-2.0-x\r\n", None, Err("the answer is not HTTP")).await;
         check("", None, Err("closed without an answer")).await;
     }
@@ -83,7 +211,12 @@ mod tests {
     #[test]
     fn a_url_without_port_means_80_and_without_path_the_root() {
         let check = |url, expected: Option<(&str, &str, &str)>| {
-            assert_eq!(split(url), expected.map(|(a, h, p)| (a.to_owned(), h, p)), "{url}");
+            let target = Target::of(url);
+            let parts = target.as_ref().map(|target| {
+                let (host, port) = target.host_and_port();
+                (format!("{host}:{port}"), &*target.authority, &*target.path)
+            });
+            assert_eq!(parts, expected.map(|(a, h, p)| (a.to_owned(), h, p)), "{url}");
         };
         check("http://a", Some(("a:80", "a", "/")));
         check("http://a:81/b?c", Some(("a:81", "a:81", "/b?c")));
@@ -91,5 +224,23 @@ mod tests {
         check("http://[::1]:8080", Some(("[::1]:8080", "[::1]:8080", "/")));
         check("https://a", None);
         check("http:///x", None);
+        check("http://a:81?x=1#top", Some(("a:81", "a:81", "/?x=1")));
+    }
+
+    #[test]
+    fn only_redirects_to_the_same_host_are_followed() {
+        let from = Target::of("http://a:81/b/c?d").unwrap();
+        for (location, expected) in [
+            ("/x", Some("a:81/x")),
+            ("x?y=http://z", Some("a:81/b/x?y=http://z")),
+            ("?y", Some("a:81/b/c?y")),
+            ("//a/x", Some("a/x")),
+            ("http://A:82", Some("A:82/")),
+            ("http://other:81/x", None),
+            ("https://a:81/x", None),
+        ] {
+            let next = from.redirected(location).map(|next| next.authority + &next.path);
+            assert_eq!(next.as_deref(), expected, "{location}");
+        }
     }
 }
