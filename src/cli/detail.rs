@@ -153,7 +153,7 @@ fn lines(row: &Row, lines: &[Line], looks: Looks) -> String {
     }
     let mut out = format!("\nlast lines (woodward logs {}):\n", row.path);
     for line in lines {
-        let clock = format::clock(line.at, (looks.zone)(line.at));
+        let clock = format::line_clock(line.at, (looks.zone)(line.at));
         let front = if line.path == row.path { String::new() } else { format!("{}: ", leaf(&line.path)) };
         out.push_str(&format!("  {clock} {front}{}\n", format::printable(&line.text)));
     }

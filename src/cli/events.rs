@@ -6,14 +6,14 @@ use std::process::ExitCode;
 
 use hyper::Method;
 
-use super::cluster::not_here;
-use super::last;
+use super::last::Last;
+use super::logs::filter::{self, Filter};
+use super::logs::paths::{self, Query, Scope, Selected};
 use super::style::Style;
-use super::target::{Target, hear_each, misread, warn_if_silent};
+use super::target::{Target, hear_each, misread};
 use crate::control::client::{Client, Endpoint, encode};
-use crate::control::message::{Dropped, Problem};
+use crate::control::message::Dropped;
 use crate::diagnostic::durations::lasted;
-use crate::diagnostic::moments;
 use crate::os::clock;
 use crate::record::fact::FactLine;
 use crate::record::steady::steady;
@@ -21,182 +21,171 @@ use crate::record::{format, history};
 use crate::report::{self, Code, Failure};
 use crate::settings::Setting;
 
-/// Prints facts, one a line
+/// Show the event log
 #[derive(clap::Args)]
 pub struct Args {
-    /// A child or subtree [default: everything]
-    path: Option<String>,
-    /// Go on with facts as they come, until Ctrl-C
+    /// Services or subtrees: paths, unique endings of paths, or patterns such as 'site/web*' [default: all]
+    #[arg(value_name = "PATH")]
+    paths: Vec<String>,
+    /// Keep printing new events until interrupted
     #[arg(short, long)]
     follow: bool,
-    /// Only from then on: 10m (ago), 03:12, yesterday
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
-    since: Option<String>,
-    /// One object a line
+    /// Show only the last N events [default: all]
+    #[arg(short = 'n', long = "lines", visible_alias = "tail", value_name = "N")]
+    lines: Option<usize>,
+    #[command(flatten)]
+    filter: filter::Options,
+    /// Print one JSON object per line
     #[arg(long)]
     json: bool,
-    /// Where `run --state` put the history
+    /// Use the history of `run --state DIR` if no daemon is running
     #[arg(long, value_name = "DIR")]
     state: Option<PathBuf>,
     #[command(flatten)]
     target: Target,
 }
 
-/// Prints them.
+/// Runs the command.
 pub fn run(args: Args) -> ExitCode {
     report::end(events(&args).map(|()| Code::Done))
 }
 
-/// What is said of a daemon that does not answer.
-const MISSING: &str = "its facts are missing";
+/// The consequence of a daemon that does not respond.
+const MISSING: &str = "its events are missing";
 
 fn events(args: &Args) -> Result<(), Failure> {
+    let filter = Filter::new(&args.filter)?;
     let now = clock::wall();
-    let since = args.since.as_ref().map(|text| since(text, now)).transpose()?;
     let today = format::day(now, clock::zone(now));
-    let mut printer = Printer { day: today, zone: clock::zone, style: Style::here() };
-    let client = match args.target.client() {
-        Ok(client) => client,
-        Err(failure) if failure.code == Code::NoDaemon && !args.follow => {
-            return last_known(args, since, &mut printer, failure);
+    let printer = Printer { day: today, zone: clock::zone, style: Style::here() };
+    let mut output = Output { args, filter, printer };
+    let (state, target) = (args.state.as_deref(), &args.target);
+    let scope = Scope { paths: &args.paths, state, target, follow: args.follow, missing: MISSING };
+    let client = target.client();
+    match scope.select(client.as_ref().map_err(Failure::clone))? {
+        Selected::Running(client, queries) => output.show_running(client, &queries),
+        Selected::Stored { known, paths, failure } => {
+            output.show_stored(known, &paths);
+            Err(failure)
         }
-        Err(failure) => return Err(failure),
-    };
-    let questions: Vec<(&Endpoint, String)> = match &args.path {
-        Some(asked) => match client.locate(asked) {
-            Ok(found) => vec![found],
-            Err(unknown) => {
-                return of_another(args, &client, since, &mut printer, not_here(&client, asked, unknown));
-            }
-        },
-        None => {
-            warn_if_silent(&client, MISSING);
-            client.endpoints().iter().map(|endpoint| (endpoint, String::new())).collect()
-        }
-    };
-    let told = hear_each(&questions, MISSING, |(endpoint, path)| {
-        // All of them: that the clock was set is a fact of no path.
-        let more: Vec<FactLine> = client.get(endpoint, "/v1/events")?;
-        let all = if since.is_some() { history_of(&client, endpoint) } else { Vec::new() };
-        Ok(chosen(all, more, path, since))
-    })?;
-    let mut facts: Vec<FactLine> = told.into_iter().flatten().collect();
-    facts.sort_by_key(|fact| (fact.at, fact.seq));
-    print(args, &facts, &mut printer)?;
-    if !args.follow {
-        return Ok(());
     }
-    // What has come since then is still there.
-    let which = |fact: &FactLine| (fact.seq, fact.at, fact.path.clone());
-    let seen: HashSet<(u64, u64, String)> = facts.iter().map(which).collect();
-    let since = since.map(|since| format!("&since={since}")).unwrap_or_default();
-    let uri = |path: &str| format!("/v1/events?path={}&follow=true{since}", encode(path));
-    let ask = questions.iter().map(|(endpoint, path)| (*endpoint, uri(path))).collect();
-    client.stream(&Method::GET, ask, |text| {
-        if !serde_json::from_str(text).is_ok_and(|fact: FactLine| seen.contains(&which(&fact))) {
-            report::print(&if args.json { format!("{text}\n") } else { printer.json(text)? });
-        }
-        Ok(())
-    })?;
-    Err(Failure::new(Code::TryAgain, "cannot follow any longer: the daemon went away"))
 }
 
-/// Of a history and what a daemon has in memory the facts about `path` from `since` on.
-fn chosen(mut all: Vec<FactLine>, more: Vec<FactLine>, path: &str, since: Option<u64>) -> Vec<FactLine> {
+/// Selects and prints events.
+struct Output<'a> {
+    args: &'a Args,
+    filter: Filter,
+    printer: Printer,
+}
+
+impl Output<'_> {
+    /// Without options, only the events of the current run are shown. With any option, the whole history is searched.
+    fn searches_history(&self) -> bool {
+        self.filter.is_set() || self.args.lines.is_some_and(|lines| lines > 0)
+    }
+
+    fn show_running(&mut self, client: &Client, queries: &[Query<'_>]) -> Result<(), Failure> {
+        let answers = hear_each(queries, MISSING, |(endpoint, paths)| {
+            // All events are requested, because a change of the clock has no path.
+            let recent: Vec<FactLine> = client.get(endpoint, "/v1/events")?;
+            let history = if self.searches_history() { history_of(client, endpoint) } else { Vec::new() };
+            Ok(merged(history, recent, paths))
+        })?;
+        let mut facts: Vec<FactLine> = answers.into_iter().flatten().collect();
+        facts.sort_by_key(|fact| (fact.at, fact.seq));
+        self.print(&facts);
+        if !self.args.follow {
+            return Ok(());
+        }
+        // The stream begins with the events in memory, so nothing that happened in the meantime is missed.
+        let key = |fact: &FactLine| (fact.seq, fact.at, fact.path.clone());
+        let seen: HashSet<(u64, u64, String)> = facts.iter().map(key).collect();
+        let paths: Vec<String> = queries.iter().flat_map(|(_, paths)| paths.clone()).collect();
+        let requests = queries.iter().map(|(endpoint, paths)| {
+            let path = if let [path] = &paths[..] { encode(path) } else { String::new() };
+            (*endpoint, format!("/v1/events?path={path}&follow=true"))
+        });
+        client.stream(&Method::GET, requests.collect(), |text| {
+            match serde_json::from_str::<FactLine>(text) {
+                Ok(fact) if seen.contains(&key(&fact)) || !paths::contains(&paths, &fact.path) => {}
+                Ok(fact) if self.is_shown(&fact) => report::print(&self.format(&fact)),
+                Ok(_) => {}
+                Err(_) => {
+                    let Dropped { dropped } = serde_json::from_str(text).map_err(|error| misread(&error))?;
+                    let note = format!("({dropped} events were dropped here: this reader was too slow)");
+                    report::print(&format!("{}\n", if self.args.json { text } else { &note }));
+                }
+            }
+            Ok(())
+        })?;
+        Err(Failure::new(Code::TryAgain, "cannot follow any longer: the daemon went away"))
+    }
+
+    fn show_stored(&mut self, known: Vec<Last>, paths: &[String]) {
+        let seen = known.iter().map(|last| last.seen).max().unwrap_or_default();
+        let of = |last: Last| if self.searches_history() { last.all } else { last.facts().to_vec() };
+        let mut facts: Vec<FactLine> = known.into_iter().flat_map(of).collect();
+        facts.retain(|fact| paths::contains(paths, &fact.path));
+        facts.sort_by_key(|fact| (fact.at, fact.seq));
+        // Each tree has a copy of the events about woodward itself.
+        facts.dedup();
+        self.print(&facts);
+        if !self.args.json {
+            report::print(&format!(
+                "not running; last seen {} ago\n",
+                lasted(clock::wall().saturating_sub(seen))
+            ));
+        }
+    }
+
+    /// OTP's reports repeat other events, so only the JSON output has them.
+    fn is_shown(&self, fact: &FactLine) -> bool {
+        (self.args.json || !fact.is_report()) && self.filter.accepts(fact.at, &fact.text.replace('\n', " "))
+    }
+
+    fn print(&mut self, facts: &[FactLine]) {
+        let shown: Vec<&FactLine> = facts.iter().filter(|fact| self.is_shown(fact)).collect();
+        let first = shown.len().saturating_sub(self.args.lines.unwrap_or(usize::MAX));
+        report::print(&shown[first..].iter().map(|fact| self.format(fact)).collect::<String>());
+    }
+
+    fn format(&mut self, fact: &FactLine) -> String {
+        match self.args.json {
+            // An event consists of JSON values, which always serialize.
+            true => serde_json::to_string(fact).unwrap_or_default() + "\n",
+            false => self.printer.fact(fact),
+        }
+    }
+}
+
+/// Merges a history with the events in a daemon's memory, and returns the events about `paths`.
+fn merged(mut all: Vec<FactLine>, recent: Vec<FactLine>, paths: &[String]) -> Vec<FactLine> {
     let known: HashSet<(u64, u64)> = all.iter().map(|fact| (fact.seq, fact.at)).collect();
-    all.extend(more.into_iter().filter(|fact| !known.contains(&(fact.seq, fact.at))));
-    // When a fact happened is known only with all of them: the clock may have been wrong.
+    all.extend(recent.into_iter().filter(|fact| !known.contains(&(fact.seq, fact.at))));
+    // Correcting the times for changes of the clock needs all events.
     let mut all = steady(all);
-    all.retain(|fact| format::is_within(&fact.path, path) && since.is_none_or(|since| fact.at >= since));
+    all.retain(|fact| paths::contains(paths, &fact.path));
     all
 }
 
-/// Also what a daemon has forgotten: its memory is bounded, its history goes back further. What cannot be read, as by a
-/// member of `socket_group`, is not shown.
-fn history_of(client: &Client, endpoint: &Endpoint) -> Vec<FactLine> {
+/// Reads a daemon's history, which reaches further back than its memory. The result is empty if the caller may not read it,
+/// as is the case for a member of `socket_group`.
+pub(super) fn history_of(client: &Client, endpoint: &Endpoint) -> Vec<FactLine> {
     let settings: Vec<Setting> = client.get(endpoint, "/v1/settings").unwrap_or_default();
     let history = settings.into_iter().find(|setting| setting.key == "history" && !setting.value.is_empty());
     let Some(history) = history else { return Vec::new() };
     history::read(Path::new(&history.value)).unwrap_or_default()
 }
 
-/// Perhaps a path of a tree whose own daemon does not run while others do.
-fn of_another(
-    args: &Args,
-    client: &Client,
-    since: Option<u64>,
-    printer: &mut Printer,
-    unknown: Failure,
-) -> Result<(), Failure> {
-    let known = last::known(args.state.as_deref(), args.target.is_settled());
-    match args.path.as_ref().map(|asked| last::locate(&known, asked)) {
-        Some(Ok((_, path))) if !args.follow && unknown.code == Code::Usage => {
-            last_known(args, since, printer, last::gone(client, &path))
-        }
-        _ => Err(unknown),
-    }
-}
-
-fn print(args: &Args, facts: &[FactLine], printer: &mut Printer) -> Result<(), Failure> {
-    let mut out = String::new();
-    for fact in facts.iter().filter(|fact| args.json || is_news(fact)) {
-        match args.json {
-            true => out.push_str(&(serde_json::to_string(fact).map_err(|error| misread(&error))? + "\n")),
-            false => out.push_str(&printer.fact(fact)),
-        }
-    }
-    report::print(&out);
-    Ok(())
-}
-
-/// OTP's reports repeat what other facts say: for programs that compare, not for people.
-fn is_news(fact: &FactLine) -> bool {
-    !fact.is_report()
-}
-
-/// From the histories, if there are any; that no daemon was reached is a failure all the same.
-fn last_known(
-    args: &Args,
-    since: Option<u64>,
-    printer: &mut Printer,
-    failure: Failure,
-) -> Result<(), Failure> {
-    let known = last::known(args.state.as_deref(), args.target.is_settled());
-    if known.is_empty() {
-        return Err(failure);
-    }
-    let top = match &args.path {
-        Some(asked) => last::locate(&known, asked)?.1,
-        None => String::new(),
-    };
-    let seen = known.iter().map(|last| last.seen).max().unwrap_or_default();
-    // Of the last run, unless somebody looks further back.
-    let of = |last: last::Last| if since.is_some() { last.all } else { last.facts().to_vec() };
-    let mut facts: Vec<FactLine> = known.into_iter().flat_map(of).collect();
-    facts.retain(|fact| format::is_within(&fact.path, &top) && since.is_none_or(|since| fact.at >= since));
-    facts.sort_by_key(|fact| (fact.at, fact.seq));
-    // What is about woodward itself is with each of its trees.
-    facts.dedup();
-    print(args, &facts, printer)?;
-    if !args.json {
-        report::print(&format!(
-            "not running; last seen {} ago\n",
-            lasted(clock::wall().saturating_sub(seen))
-        ));
-    }
-    Err(failure)
-}
-
-/// What `--since` says.
+/// Parses the value of `--since`.
 pub(super) fn since(text: &str, now: u64) -> Result<u64, Failure> {
-    moments::moment(text, now, clock::zone)
-        .map_err(|why| Failure::usage(format!("cannot read --since: {why}")).hint(moments::SUCH_AS))
+    filter::time("--since", text, now)
 }
 
-/// How a fact looks: time, path, text; a day of its own line when it changes.
+/// Formats an event as time, path and text. The date is printed on a line of its own when it changes.
 struct Printer {
     day: String,
-    /// Seconds east of Greenwich at a moment: of summer and winter both have facts.
+    /// Returns the offset from UTC at a given time, which differs between summer and winter.
     zone: fn(u64) -> i32,
     style: Style,
 }
@@ -211,20 +200,11 @@ impl Printer {
             self.day = day;
         }
         let clock = format::clock_ms(fact.at, zone);
-        // What a person wrote with it may have several lines, and anything else.
+        // An operator's comment may contain newlines and control characters.
         let text = fact.text.replace('\n', " ");
         let text = self.style.text(&format::printable(&text));
         out.push_str(&format!("{clock}  {:<22}  {text}\n", fact.path));
         out
-    }
-
-    /// A line of a followed stream.
-    fn json(&mut self, text: &str) -> Result<String, Problem> {
-        if let Ok(fact) = serde_json::from_str::<FactLine>(text) {
-            return Ok(if is_news(&fact) { self.fact(&fact) } else { String::new() });
-        }
-        let dropped: Dropped = serde_json::from_str(text).map_err(|error| misread(&error))?;
-        Ok(format!("({} facts were dropped here: this reader was too slow)\n", dropped.dropped))
     }
 }
 
@@ -242,7 +222,7 @@ mod tests {
         let set = FactLine { seq: 3, ..crate::record::steady::clock_set(NOW, NOW.cast_signed() - 5000) };
         let history = vec![fact(1, 1000, "t/a"), fact(2, 4000, "t/b"), set];
         let more = vec![fact(1, 1000, "t/a"), fact(4, NOW + 1000, "t/a")];
-        let found = chosen(history, more, "t/a", Some(NOW - 60_000));
+        let found = merged(history, more, &["t/a".to_owned()]);
         let found: Vec<_> = found.iter().map(|fact| (fact.seq, fact.at)).collect();
         assert_eq!(found, [(1, NOW - 4000), (4, NOW + 1000)]);
     }

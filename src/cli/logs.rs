@@ -1,252 +1,226 @@
 //! `woodward logs`.
 
-use std::collections::HashMap;
+mod files;
+pub(super) mod filter;
+mod journal;
+pub(super) mod paths;
+mod printer;
+mod program;
+mod rotated;
+mod search;
+mod warnings;
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use hyper::Method;
-use regex_lite::{Regex, RegexBuilder};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-use super::cluster::not_here;
-use super::target::{Target, hear_each, misread, warn_if_silent};
-use crate::control::client::{Client, Endpoint, encode};
+use super::events::history_of;
+use super::last::Last;
+use super::target::{Target, hear_each, misread};
+use crate::control::client::{Client, encode};
 use crate::control::comes_after;
-use crate::control::message::{Dropped, Problem};
-use crate::diagnostic::moments;
-use crate::os::clock;
-use crate::record::{Line, format};
-use crate::report::{self, Code, Failure};
+use crate::control::message::Dropped;
+use crate::record::kinds::FactKind;
+use crate::record::stores::{Store, StoredFile};
+use crate::record::{JOURNAL, Line};
+use crate::report::{self, Code, Failure, say};
+use filter::Filter;
+use paths::{Query, Scope, Selected};
+use printer::Printer;
+use search::{Entry, Search, StreamKey};
 
-/// Prints lines of children
+/// Show service output
 #[derive(clap::Args)]
 pub struct Args {
-    /// Children or subtrees [default: all]
+    /// Services or subtrees: paths, unique endings of paths, or patterns such as 'site/web*' [default: all]
+    #[arg(value_name = "PATH")]
     paths: Vec<String>,
-    /// Go on with lines as they come, until Ctrl-C
+    /// Keep printing new lines until interrupted
     #[arg(short, long)]
     follow: bool,
-    /// So many of the last lines [default: 50, of a range all]
-    #[arg(short = 'n', long = "lines", value_name = "N")]
+    /// Show only the last N lines [default: 50, or all lines with --since or --until]
+    #[arg(short = 'n', long = "lines", visible_alias = "tail", value_name = "N")]
     lines: Option<usize>,
-    /// Only from then on: 10m (ago), 03:12, yesterday
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
-    since: Option<String>,
-    /// Only up to then
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
-    until: Option<String>,
-    /// Only lines that match; small letters mean capitals, too
-    #[arg(short, long, value_name = "REGEX")]
-    grep: Option<String>,
-    /// One object a line
+    #[command(flatten)]
+    filter: filter::Options,
+    /// Print one JSON object per line
     #[arg(long)]
     json: bool,
+    /// Use the history of `run --state DIR` if no daemon is running
+    #[arg(long, value_name = "DIR")]
+    state: Option<PathBuf>,
     #[command(flatten)]
     target: Target,
 }
 
-/// Prints them.
+/// The number of lines that are shown by default.
+const LINES: usize = 50;
+/// This is more lines than a daemon has in memory.
+const ALL: usize = 1_000_000_000;
+/// A longer list of paths would not fit into a request, so it is applied by the client.
+const MAX_QUERY: usize = 8 << 10;
+/// The consequence of a daemon that does not respond.
+const MISSING: &str = "its lines are missing";
+
+/// Runs the command.
 pub fn run(args: Args) -> ExitCode {
     report::end(logs(&args).map(|()| Code::Done))
 }
 
-/// Lines that a daemon has in memory of one child are far fewer.
-const ALL: usize = 1_000_000_000;
-
 fn logs(args: &Args) -> Result<(), Failure> {
-    let now = clock::wall();
-    let wanted = Wanted::new(args, now)?;
-    let client = args.target.client()?;
-    let questions = questions(args, &client)?;
-    let printer = Printer { single: single(&questions), zone: clock::zone, now: clock::wall };
-    // How many are asked for is reckoned after the others are left out; a follower has to know which lines are old, too.
-    let asked = if wanted.is_all() && !args.follow { args.lines.unwrap_or(LINES) } else { ALL };
-    let told = hear_each(&questions, MISSING, |(endpoint, paths)| {
-        client.get::<Vec<Line>>(endpoint, &uri(paths, asked, false))
-    })?;
-    let mut lines: Vec<Line> = told.into_iter().flatten().collect();
-    let of = |line: &Line| (line.path.clone(), line.stream.clone());
-    // The last one of each.
-    let seen: HashMap<(String, Option<String>), Line> =
-        lines.iter().map(|line| (of(line), line.clone())).collect();
-    lines.retain(|line| wanted.has(line));
-    // Each daemon's come in order; several are merged.
-    lines.sort_by_key(|line| line.at);
-    let ranged = args.since.is_some() || args.until.is_some();
-    let most = args.lines.unwrap_or(if ranged { ALL } else { LINES });
-    let mut out = String::new();
-    for line in &lines[lines.len().saturating_sub(most)..] {
-        match args.json {
-            true => out.push_str(&(serde_json::to_string(line).map_err(|error| misread(&error))? + "\n")),
-            false => out.push_str(&printer.line(line)),
+    let filter = Filter::new(&args.filter)?;
+    let (state, target) = (args.state.as_deref(), &args.target);
+    let scope = Scope { paths: &args.paths, state, target, follow: args.follow, missing: MISSING };
+    let client = target.client();
+    // A search keeps all log files open, so that rotation cannot hide one.
+    let _ = getrlimit(Resource::RLIMIT_NOFILE)
+        .and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard));
+    match scope.select(client.as_ref().map_err(Failure::clone))? {
+        Selected::Running(client, queries) => from_daemons(args, &filter, client, &queries),
+        Selected::Stored { known, paths, failure } => {
+            from_histories(args, &filter, known, &paths);
+            Err(failure)
         }
     }
-    report::print(&out);
+}
+
+fn from_daemons(args: &Args, filter: &Filter, client: &Client, queries: &[Query<'_>]) -> Result<(), Failure> {
+    let paths: Vec<String> = queries.iter().flat_map(|(_, paths)| paths.clone()).collect();
+    let mut printer = Printer::new(args.json, &paths);
+    let most = args.lines.unwrap_or(LINES);
+    // Filters apply before the limit, and a follower must know which lines are old.
+    let needs_all =
+        filter.is_set() || args.follow || queries.iter().any(|(_, paths)| path_list(paths).is_none());
+    let uri =
+        |route: &str, paths: &[String]| format!("/v1/{route}?path={}", path_list(paths).unwrap_or_default());
+    let answers = hear_each(queries, MISSING, |(endpoint, paths)| {
+        let count = if needs_all { ALL } else { most };
+        client.get::<Vec<Line>>(endpoint, &format!("{}&n={count}", uri("logs", paths)))
+    })?;
+    let mut memory: Vec<Line> =
+        answers.into_iter().flatten().filter(|line| paths::contains(&paths, &line.path)).collect();
+    let key = |line: &Line| (line.path.clone(), line.stream.clone());
+    let seen: HashMap<StreamKey, Line> = memory.iter().map(|line| (key(line), line.clone())).collect();
+    // The lines of each daemon are in order already.
+    memory.sort_by_key(|line| line.at);
+    if filter.is_set() || args.lines.is_some_and(|lines| lines > memory.len()) {
+        let mut stores: Vec<Store> = Vec::new();
+        for (endpoint, selected) in queries {
+            match client.get::<Vec<Store>>(endpoint, &uri("logs/stores", selected)) {
+                Ok(more) => {
+                    stores.extend(more.into_iter().filter(|store| paths::contains(selected, &store.path)))
+                }
+                Err(problem) => {
+                    say(format_args!("warning: only recent lines are searched: {}", problem.error))
+                }
+            }
+        }
+        let histories = || queries.iter().map(|(endpoint, _)| history_of(client, endpoint)).collect();
+        print(args, filter, Search::new(filter, &stores, memory, histories), &mut printer);
+    } else {
+        memory[memory.len().saturating_sub(most)..].iter().for_each(|line| printer.line(line));
+        printer.flush();
+    }
     if !args.follow {
         return Ok(());
     }
-    // What has come since then is still there.
-    let ask = questions.into_iter().map(|(endpoint, paths)| (endpoint, uri(&paths, ALL, true))).collect();
-    client.stream(&Method::GET, ask, |text| {
-        let shown = match serde_json::from_str::<Line>(text) {
-            Ok(line) if seen.get(&of(&line)).is_some_and(|last| !comes_after(&line, last)) => None,
-            Ok(line) => wanted.has(&line).then(|| printer.line(&line)),
-            Err(_) => Some(dropped(text)?),
-        };
-        if let Some(shown) = shown {
-            report::print(&if args.json { format!("{text}\n") } else { shown });
+    // The stream begins with the lines in memory, so nothing that arrived in the meantime is missed.
+    let requests = queries
+        .iter()
+        .map(|(endpoint, paths)| (*endpoint, format!("{}&n={ALL}&follow=true", uri("logs", paths))));
+    client.stream(&Method::GET, requests.collect(), |text| {
+        match serde_json::from_str::<Line>(text) {
+            Ok(line) => {
+                let is_new = seen.get(&key(&line)).is_none_or(|last| comes_after(&line, last));
+                if is_new && paths::contains(&paths, &line.path) && filter.accepts(line.at, &line.text) {
+                    printer.line(&line);
+                    printer.flush();
+                }
+            }
+            Err(_) => {
+                let Dropped { dropped } = serde_json::from_str(text).map_err(|error| misread(&error))?;
+                let note = format!("({dropped} lines were dropped here: this reader was too slow)");
+                report::print(&format!("{}\n", if args.json { text } else { &note }));
+            }
         }
         Ok(())
     })?;
     Err(Failure::new(Code::TryAgain, "cannot follow any longer: the daemon went away"))
 }
 
-/// What is said of a daemon that does not answer.
-const MISSING: &str = "its lines are missing";
-
-/// Lines that are shown when nobody says how many.
-const LINES: usize = 50;
-
-/// As for `journalctl --grep`: who writes a capital means it.
-fn pattern(text: &str) -> Result<Regex, regex_lite::Error> {
-    RegexBuilder::new(text).case_insensitive(!text.contains(char::is_uppercase)).build()
+/// Encodes paths for a request, unless there are too many.
+fn path_list(paths: &[String]) -> Option<String> {
+    Some(encode(&paths.join(","))).filter(|list| list.len() <= MAX_QUERY)
 }
 
-/// Which lines are asked for.
-struct Wanted {
-    since: Option<u64>,
-    until: Option<u64>,
-    grep: Option<Regex>,
-}
-
-impl Wanted {
-    fn new(args: &Args, now: u64) -> Result<Wanted, Failure> {
-        let moment = |flag: &str, text: &Option<String>| {
-            let read = |text: &String| {
-                moments::moment(text, now, clock::zone).map_err(|why| {
-                    Failure::usage(format!("cannot read {flag}: {why}")).hint(moments::SUCH_AS)
-                })
-            };
-            text.as_ref().map(read).transpose()
-        };
-        let grep = args.grep.as_ref().map(|text| {
-            pattern(text).map_err(|error| {
-                Failure::usage(format!("cannot read --grep {text}: {error}"))
-                    .hint("a \\ takes the meaning of the character behind it away")
-            })
+/// Shows stored output without a daemon. The `started` events name the log files, and crash events have their last lines.
+fn from_histories(args: &Args, filter: &Filter, known: Vec<Last>, paths: &[String]) {
+    let owner = args.state.as_ref().and_then(|state| state.metadata().ok()).map(|state| state.uid());
+    let journal_uid =
+        Path::new(JOURNAL).exists().then(|| owner.unwrap_or_else(|| nix::unistd::geteuid().as_raw()));
+    let facts = || known.iter().flat_map(|last| &last.all);
+    let starts = facts().filter(|fact| fact.is(FactKind::Started) && fact.number("pid").is_some());
+    let last_starts: BTreeMap<_, _> = starts.map(|fact| (&fact.path, fact)).collect();
+    let mut writers: HashMap<&str, usize> = HashMap::new();
+    last_starts
+        .values()
+        .filter_map(|fact| fact.word("log_file"))
+        .for_each(|name| *writers.entry(name).or_default() += 1);
+    let selected = last_starts.values().filter(|fact| paths::contains(paths, &fact.path));
+    let stores = selected.map(|fact| {
+        let file = fact.word("log_file").map(|name| StoredFile {
+            name: name.into(),
+            stamp: fact.word("log_stamp").unwrap_or_default().to_owned(),
+            writers: writers[name],
+            ..StoredFile::default()
         });
-        let (since, until) = (moment("--since", &args.since)?, moment("--until", &args.until)?);
-        Ok(Wanted { since, until, grep: grep.transpose()? })
-    }
-
-    fn is_all(&self) -> bool {
-        self.since.is_none() && self.until.is_none() && self.grep.is_none()
-    }
-
-    fn has(&self, line: &Line) -> bool {
-        self.since.is_none_or(|since| line.at >= since)
-            && self.until.is_none_or(|until| line.at <= until)
-            && self.grep.as_ref().is_none_or(|grep| grep.is_match(&line.text))
-    }
+        Store { path: fact.path.clone(), file, journal_uid, opened: u64::MAX, ..Store::default() }
+    });
+    let stores: Vec<Store> = stores.collect();
+    let crashes = facts().filter(|fact| paths::contains(paths, &fact.path));
+    let mut lines: Vec<Line> = crashes.flat_map(|fact| fact.last_lines()).collect();
+    lines.sort_by_key(|line| line.at);
+    let search = Search::new(filter, &stores, lines, || known.into_iter().map(|last| last.all).collect());
+    print(args, filter, search, &mut Printer::new(args.json, paths));
 }
 
-/// Whom to ask for which paths; no path: everything of every daemon.
-fn questions<'a>(args: &Args, client: &'a Client) -> Result<Vec<(&'a Endpoint, Vec<String>)>, Failure> {
-    if args.paths.is_empty() {
-        warn_if_silent(client, MISSING);
-        return Ok(client.endpoints().iter().map(|endpoint| (endpoint, Vec::new())).collect());
+/// Prints the result of a search, or its last lines, followed by its warnings.
+fn print(args: &Args, filter: &Filter, mut search: Search<'_>, printer: &mut Printer) {
+    let Some(most) = args.lines.or((!filter.has_range()).then_some(LINES)) else {
+        let warnings = search.run(|entry| printer.line(&entry.line));
+        printer.flush();
+        return warnings.print(filter.since);
+    };
+    if !filter.is_set() {
+        search.skip_to_last(most);
     }
-    let mut questions: Vec<(&Endpoint, Vec<String>)> = Vec::new();
-    for asked in &args.paths {
-        let (endpoint, path) = client.locate(asked).map_err(|problem| not_here(client, asked, problem))?;
-        match questions.iter_mut().find(|(known, _)| known.socket == endpoint.socket) {
-            Some((_, paths)) => paths.push(path),
-            None => questions.push((endpoint, vec![path])),
+    let (mut last, mut omitted) = (VecDeque::<Entry>::new(), 0u64);
+    let warnings = search.run(|entry| {
+        if last.len() < most {
+            return last.push_back(entry.clone());
         }
-    }
-    Ok(questions)
-}
-
-fn uri(paths: &[String], lines: usize, follow: bool) -> String {
-    let follow = if follow { "&follow=true" } else { "" };
-    format!("/v1/logs?path={}&n={lines}{follow}", encode(&paths.join(",")))
-}
-
-/// The path, if one was asked for: it then needs no path in front of its own lines.
-fn single(questions: &[(&Endpoint, Vec<String>)]) -> Option<String> {
-    match questions {
-        [(_, paths)] if paths.len() == 1 => paths.first().cloned(),
-        _ => None,
-    }
-}
-
-/// How a line looks.
-struct Printer {
-    single: Option<String>,
-    /// Followed for days, today is another day.
-    now: fn() -> u64,
-    /// Seconds east of Greenwich at a moment.
-    zone: fn(u64) -> i32,
-}
-
-impl Printer {
-    fn line(&self, line: &Line) -> String {
-        let now = (self.now)();
-        let zone = (self.zone)(line.at);
-        let (clock, day) = (format::clock(line.at, zone), format::day(line.at, zone));
-        let when = if day == format::day(now, (self.zone)(now)) { clock } else { format!("{day} {clock}") };
-        let text = format::printable(&line.text);
-        let stream = line.stream.as_deref().filter(|stream| *stream == "stderr");
-        match (&self.single, stream) {
-            (Some(path), None) if *path == line.path => format!("{when} {text}\n"),
-            (Some(path), Some(stream)) if *path == line.path => format!("{when} {stream}: {text}\n"),
-            (_, None) => format!("{when} {}: {text}\n", line.path),
-            (_, Some(stream)) => format!("{when} {} {stream}: {text}\n", line.path),
+        omitted += 1;
+        // Swapping reuses the buffers of the oldest entry.
+        if let Some(mut oldest) = last.pop_front() {
+            std::mem::swap(&mut oldest, entry);
+            last.push_back(oldest);
         }
+    });
+    last.iter().for_each(|entry| printer.line(&entry.line));
+    printer.flush();
+    if omitted > 0 && args.lines.is_none() && filter.is_set() {
+        say(format_args!(
+            "note: showing the last {most} of {} matching lines; use -n for more",
+            omitted + most as u64
+        ));
     }
-}
-
-/// What stands in a followed stream between the lines.
-fn dropped(text: &str) -> Result<String, Problem> {
-    let dropped: Dropped = serde_json::from_str(text).map_err(|error| misread(&error))?;
-    Ok(format!("({} lines were dropped here: this reader was too slow)\n", dropped.dropped))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn line(at: u64, text: &str) -> Line {
-        Line { seq: 1, at, path: "t/a".into(), generation: 1, text: text.into(), stream: None }
-    }
-
-    #[test]
-    fn the_path_is_in_front_when_there_are_several_and_the_day_when_it_is_not_today() {
-        let line = line(11_560_118, "hello\x07");
-        let printer = |single: Option<&str>| Printer {
-            single: single.map(str::to_owned),
-            zone: |_| 0,
-            now: || 11_560_200,
-        };
-        assert_eq!(printer(Some("t/a")).line(&line), "03:12:40 hello?\n");
-        assert_eq!(printer(Some("t")).line(&line), "03:12:40 t/a: hello?\n");
-        assert_eq!(printer(None).line(&line), "03:12:40 t/a: hello?\n");
-        let later = Printer { now: || 90_000_000, ..printer(Some("t/a")) };
-        assert_eq!(later.line(&line), "1970-01-01 03:12:40 hello?\n");
-        let summer = Printer { zone: |at| if at < 11_560_200 { 3600 } else { 0 }, ..printer(Some("t/a")) };
-        assert_eq!(summer.line(&line), "04:12:40 hello?\n");
-        let errors = Line { stream: Some("stderr".to_owned()), ..line.clone() };
-        assert_eq!(printer(Some("t/a")).line(&errors), "03:12:40 stderr: hello?\n");
-        assert_eq!(printer(None).line(&errors), "03:12:40 t/a stderr: hello?\n");
-        let told = dropped(r#"{"dropped":7}"#).unwrap();
-        assert_eq!(told, "(7 lines were dropped here: this reader was too slow)\n");
-        assert!(dropped("nonsense").is_err());
-    }
-
-    #[test]
-    fn lines_are_chosen_by_time_and_text() {
-        let wanted = Wanted { since: Some(10), until: Some(20), grep: pattern("err(or)?\\b").ok() };
-        assert!(wanted.has(&line(10, "an Error!")) && wanted.has(&line(20, "err")));
-        assert!(
-            !wanted.has(&line(9, "err")) && !wanted.has(&line(21, "err")) && !wanted.has(&line(15, "errors"))
-        );
-    }
+    warnings.print(if omitted > 0 {
+        last.front().map_or(u64::MAX, |first| first.order + 1)
+    } else {
+        filter.since
+    });
 }

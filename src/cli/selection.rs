@@ -76,12 +76,15 @@ impl Selection {
     }
 }
 
-fn is_pattern(asked: &str) -> bool {
+pub(super) fn is_pattern(asked: &str) -> bool {
     asked.contains(['*', '?', '['])
 }
 
 /// The paths that a pattern fits, whole or with any end of them.
-fn matching<'a>(pattern: &str, paths: impl Iterator<Item = &'a str>) -> Result<Vec<&'a str>, Failure> {
+pub(super) fn matching<'a>(
+    pattern: &str,
+    paths: impl Iterator<Item = &'a str>,
+) -> Result<Vec<&'a str>, Failure> {
     let pattern = pattern.trim_matches('/');
     let compiled = Pattern::new(pattern)
         .map_err(|error| Failure::usage(format!("cannot read the pattern {pattern}: {}", error.msg)))?;

@@ -1,6 +1,7 @@
 //! What the server needs of a running daemon; the runtime's handle has it, and tests have one without processes.
 
 use std::borrow::Cow;
+use std::collections::HashSet;
 use std::future::Future;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use crate::plan::Plan;
 use crate::record::Line;
 use crate::record::condition::json_array;
 use crate::record::fact::FactLine;
+use crate::record::stores::Store;
 use crate::record::why::Why;
 use crate::runtime::apply::{Refused, Reload, Wanted};
 use crate::runtime::faults::{Done, Fault, FaultError};
@@ -59,6 +61,11 @@ pub trait DaemonApi: Clone + Send + Sync + 'static {
     fn read_out(&self, paths: &[String]) -> impl Future<Output = ()> + Send;
     /// The last `n` lines of these children and everything below them.
     fn lines(&self, paths: &[String], n: usize) -> Vec<Arc<Line>>;
+    /// Returns where the output of these children and everything below them is stored.
+    #[doc(hidden)]
+    fn log_stores(&self, _paths: &[String]) -> impl Future<Output = Vec<Store>> + Send {
+        std::future::ready(Vec::new())
+    }
     /// Lines from now on.
     fn follow_lines(&self) -> Receiver<Arc<Line>>;
     /// Lines of this child's output dropped so far; the view knows only how many there were at its last change.
@@ -169,6 +176,16 @@ impl DaemonApi for Handle {
 
     fn lines(&self, paths: &[String], n: usize) -> Vec<Arc<Line>> {
         self.record().lines(paths, n)
+    }
+
+    async fn log_stores(&self, paths: &[String]) -> Vec<Store> {
+        let plans: Vec<_> = self.heads().iter().filter_map(|head| self.plan_of(&head.tree.id)).collect();
+        let view = self.view();
+        // A template has no row, and its output file is not known before an instance starts.
+        let rows: HashSet<&str> = view.rows().map(|row| row.path.as_str()).collect();
+        let planned = plans.iter().flat_map(|plan| &plan.workers);
+        let planned = planned.filter(|worker| rows.contains(worker.path.as_str())).collect();
+        self.record().stores(paths, planned).await
     }
 
     fn follow_lines(&self) -> Receiver<Arc<Line>> {

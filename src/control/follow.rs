@@ -69,13 +69,7 @@ pub(super) async fn logs<H: DaemonApi>(
     let n = params.parsed("n", "a number", |text| text.parse::<usize>().ok())?.unwrap_or(10);
     let follow = params.flag("follow")?;
     params.finish()?;
-    let mut tops = Vec::new();
-    for path in asked.split(',').filter(|path| !path.is_empty()) {
-        tops.push(one(&server.daemon, path)?);
-    }
-    if tops.is_empty() {
-        tops.push(String::new());
-    }
+    let tops = full_paths(&server.daemon, &asked)?;
     let record = &server.daemon;
     record.read_out(&tops).await;
     let receiver = record.follow_lines();
@@ -91,6 +85,24 @@ pub(super) async fn logs<H: DaemonApi>(
             && shown.get(&of(line)).is_none_or(|last| comes_after(line, last))
     };
     Ok(stream(lines, receiver, wanted, server.dropped))
+}
+
+/// `GET /v1/logs/stores?path=A,B`.
+pub(super) async fn log_stores<H: DaemonApi>(
+    State(server): State<ServerState<H>>,
+    mut params: Params,
+) -> Result<Response, Problem> {
+    let asked = params.take("path").unwrap_or_default();
+    params.finish()?;
+    let tops = full_paths(&server.daemon, &asked)?;
+    Ok(json(StatusCode::OK, &server.daemon.log_stores(&tops).await))
+}
+
+/// Resolves a comma-separated list of paths. An empty list selects everything.
+fn full_paths<H: DaemonApi>(daemon: &H, asked: &str) -> Result<Vec<String>, Problem> {
+    let paths = asked.split(',').filter(|path| !path.is_empty());
+    let tops = paths.map(|path| one(daemon, path)).collect::<Result<Vec<_>, _>>()?;
+    Ok(if tops.is_empty() { vec![String::new()] } else { tops })
 }
 
 /// Whether a follower who was shown `last` has not seen `line` of the same child yet.

@@ -14,6 +14,7 @@
 //! | `GET /v1/why?path=` | text |
 //! | `GET /v1/events?path=&since=&n=&follow=` | array of facts; JSON lines when followed |
 //! | `GET /v1/logs?path=A,B&n=&follow=` | array of lines; JSON lines when followed |
+//! | `GET /v1/logs/stores?path=A,B` | where the output of each service is stored |
 //! | `GET /v1/up?path=` | whether all is up, and who is not |
 //! | `GET /v1/settings` | array of settings with their origins, as this daemon uses them |
 //! | `GET /v1/availability?path=&since=` | figures of each path |

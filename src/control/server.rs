@@ -100,6 +100,7 @@ fn router<H: DaemonApi>(daemon: H, server_config: ServerConfig) -> Router {
         .route("/v1/usage", get(usage::usage::<H>))
         .route("/v1/events", get(follow::events::<H>))
         .route("/v1/logs", get(follow::logs::<H>))
+        .route("/v1/logs/stores", get(follow::log_stores::<H>))
         .route("/v1/upgrade", post(upgrade::upgrade::<H>))
         .route("/v1/apply", post(apply::apply::<H>))
         .route("/v1/set", post(apply::set::<H>))

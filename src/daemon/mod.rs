@@ -275,6 +275,7 @@ async fn live(args: Args, os: &Os, runs: &Cell<bool>, kept: &OnceCell<Record>) -
             Ok(code)
         }
         End::Replaced(successor) => {
+            handle.record().save_line_times();
             if successor.is_first_release {
                 os.move_back();
             }

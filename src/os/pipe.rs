@@ -211,6 +211,17 @@ impl LogPipe {
         Ok((bytes, written.map_or(0, |since| since.as_millis() as u64)))
     }
 
+    /// Returns the bytes between two positions, as far as the segment still has them. A negative position refers to bytes that
+    /// an earlier daemon consumed.
+    pub(crate) fn bytes_between(&self, from: i64, to: i64) -> io::Result<Vec<u8>> {
+        let oldest = self.consumed.saturating_sub(TAIL).max(DATA).cast_signed();
+        let place =
+            |position: i64| position.wrapping_sub(self.base.cast_signed()).max(oldest).cast_unsigned();
+        let mut bytes = vec![0; place(to).saturating_sub(place(from)) as usize];
+        self.segment.read_exact_at(&mut bytes, place(from))?;
+        Ok(bytes)
+    }
+
     /// Readable when [`LogPipe::pump`] is worth calling.
     pub fn reader(&self) -> BorrowedFd<'_> {
         self.fifo.as_fd()

@@ -320,6 +320,16 @@ pub enum Stamp {
 }
 
 impl Stamp {
+    /// Returns the value of the `stamp` key in a tree file.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Stamp::None => "none",
+            Stamp::Time => "time",
+            Stamp::Stream => "stream",
+            Stamp::Both => "both",
+        }
+    }
+
     /// Whether it says which of the two a line is of.
     pub fn has_stream(self) -> bool {
         matches!(self, Stamp::Stream | Stamp::Both)

@@ -13,6 +13,11 @@ pub fn clock(at: u64, zone: i32) -> String {
     format!("{:02}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60)
 }
 
+/// Returns the time of day of a line of output, or `--:--:--` if its time is unknown.
+pub(crate) fn line_clock(at: u64, zone: i32) -> String {
+    if at == 0 { "--:--:--".to_owned() } else { clock(at, zone) }
+}
+
 /// As [`clock`], with milliseconds: `03:12:40.118`.
 pub fn clock_ms(at: u64, zone: i32) -> String {
     format!("{}.{:03}", clock(at, zone), at % 1000)

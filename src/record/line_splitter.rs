@@ -8,6 +8,7 @@
 //! once and said in the stream itself, at most once a second.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::broadcast;
@@ -364,6 +365,7 @@ impl LineSplitter {
         let next = seq + lines + dropped;
         self.seq = next;
         let source = self.source.clone();
+        let _ = source.first_line.compare_exchange(0, at, Ordering::Relaxed, Ordering::Relaxed);
         let batch = Batch { source, bytes, offset, lines, seq, next, at, turn, position };
         {
             let mut ring = lock(&self.source.ring);

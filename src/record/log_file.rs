@@ -12,6 +12,7 @@ use std::time::Duration;
 use super::access::Access;
 use super::files::{Guarded, Outcome};
 use super::rotate::{Rotating, Unfinished};
+use super::spans::Spans;
 use super::stream::Batch;
 use super::{format, lock};
 use crate::os::clock;
@@ -23,7 +24,10 @@ pub(super) const WAIT: Duration = Duration::from_secs(if cfg!(test) { 60 } else 
 /// The file.
 #[derive(Debug)]
 pub(super) struct LogFile {
+    pub(super) path: PathBuf,
     writer: Mutex<Writer>,
+    /// This has a lock of its own, because the writer's lock is held while a disk hangs.
+    spans: Arc<Mutex<Spans>>,
     shares: Mutex<Vec<Weak<Share>>>,
     /// The service whose line is on its way, by its number with the logger.
     line_of: Mutex<Option<u64>>,
@@ -54,13 +58,19 @@ pub(super) struct Share {
     max_size: Option<u64>,
     keep: u32,
     access: Arc<Access>,
-    stamp: Stamp,
+    pub(super) stamp: Stamp,
 }
 
 impl LogFile {
     pub(super) fn new(path: PathBuf) -> LogFile {
-        let writer = Writer { file: Guarded::new(Rotating::log(path)), begun: false, long: None };
-        LogFile { writer: Mutex::new(writer), shares: Mutex::default(), line_of: Mutex::default() }
+        let writer = Writer { file: Guarded::new(Rotating::log(path.clone())), begun: false, long: None };
+        LogFile {
+            path,
+            writer: Mutex::new(writer),
+            spans: Arc::default(),
+            shares: Mutex::default(),
+            line_of: Mutex::default(),
+        }
     }
 
     /// One more service writes to it.
@@ -124,6 +134,8 @@ impl Share {
         let mut writer = lock(&self.log.writer);
         let (max_size, keep, access) = self.rules();
         writer.file.file.set(max_size, keep, access);
+        let has_time = matches!(self.stamp, Stamp::Time | Stamp::Both);
+        writer.file.file.index = (!has_time).then(|| (self.log.spans.clone(), batch.at));
         let token = batch.source.token;
         if !std::mem::replace(&mut writer.begun, true) {
             let unfinished = writer.file.file.unfinished();
@@ -150,6 +162,19 @@ impl Share {
             writer.long = Some(Long { token, written, again: written > length });
         }
         outcome
+    }
+
+    /// Describes the file for a client that wants to read it.
+    #[cfg(feature = "full")]
+    pub(super) fn describe(&self) -> super::stores::StoredFile {
+        let (max_size, keep, _) = self.rules();
+        super::stores::StoredFile {
+            name: self.log.path.clone(),
+            stamp: self.stamp.name().to_owned(),
+            keep: max_size.map(|_| keep),
+            writers: 1,
+            spans: lock(&self.log.spans).0.clone(),
+        }
     }
 
     /// The tightest size, the most old files, and the rights that somebody has written down.

@@ -28,6 +28,7 @@ mod diagnostics;
 pub mod history;
 mod journal;
 pub mod kinds;
+mod last_lines;
 mod ledger;
 mod log_file;
 mod logger;
@@ -39,7 +40,10 @@ pub mod recent;
 mod ring;
 mod rotate;
 mod sinks;
+pub(crate) mod spans;
 pub mod steady;
+#[cfg(feature = "full")]
+pub(crate) mod stores;
 mod stream;
 #[cfg(feature = "full")]
 pub mod tally;
@@ -64,6 +68,7 @@ use crate::plan::{Output, Probe, WorkerPlan};
 use crate::settings::Settings;
 use fact::FactLine;
 use kinds::FactKind;
+use last_lines::LineTimes;
 use ledger::Ledger;
 use line_splitter::LineSplitter;
 use logger::Logger;
@@ -133,7 +138,7 @@ impl std::fmt::Display for Who {
 pub struct Line {
     /// Grows by one with each line of this child.
     pub seq: u64,
-    /// When it was read, milliseconds since 1970, UTC.
+    /// When it was read, in milliseconds since 1970, UTC. 0 means that the time is unknown.
     pub at: u64,
     /// Path of the child.
     pub path: String,
@@ -191,6 +196,8 @@ struct Streams {
     by_path: BTreeMap<Arc<str>, Arc<Source>>,
     /// Number of the last one with the logger.
     last: u64,
+    /// The times that the previous daemon saved, for pipes that are not open yet.
+    saved: LineTimes,
 }
 
 impl Streams {
@@ -220,10 +227,10 @@ impl Record {
             tally: Mutex::default(),
             recent: Mutex::new(recent),
             fresh: Mutex::default(),
+            streams: Mutex::new(Streams { saved: LineTimes::take(&places.run), ..Streams::default() }),
             places,
             os,
             facts: broadcast::Sender::new(FOLLOWER_QUEUE),
-            streams: Mutex::default(),
             lines: broadcast::Sender::new(FOLLOWER_QUEUE),
         });
         let _ = back.0.set(Arc::downgrade(&inner));
@@ -429,6 +436,13 @@ impl Record {
         self.written().await;
     }
 
+    /// Saves the times of the last lines for the daemon that replaces this one.
+    pub(crate) fn save_line_times(&self) {
+        let mut times = LineTimes::default();
+        lock(&self.0.streams).by_path.iter().for_each(|(pipe, source)| times.add(pipe, source));
+        times.save(&self.0.places.run);
+    }
+
     /// The same, though more may come.
     pub(crate) async fn flush(&self) {
         self.keep();
@@ -484,7 +498,7 @@ impl Inner {
         let intake = Intake::new(LogPipe::open(&self.places.run, &pipe, self.os.as_ref())?);
         let mut ring = Ring::new(self.places.settings.memory_lines.bytes());
         // What cannot be read is not shown.
-        let _ = intake.last_lines(&mut |line| ring.push(line.0, line.1, line.2, line.3));
+        let _ = intake.restore(&mut ring, &streams.saved.remove(&pipe));
         streams.last += 1;
         let source = Arc::new(Source {
             path: Arc::from(path),
@@ -494,6 +508,9 @@ impl Inner {
             ring: Mutex::new(ring),
             waiters: Mutex::default(),
             dropped: AtomicU64::new(0),
+            #[cfg(feature = "full")]
+            opened: clock::wall(),
+            first_line: AtomicU64::new(0),
             sinks: self.sinks.of(worker),
         });
         source.set_ready(worker.ready.as_ref());

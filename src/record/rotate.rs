@@ -7,13 +7,14 @@ use std::fs::{File, Metadata, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use woodward_engine::Time;
 
 use super::access::{self, Access};
 use super::older::{self, Place};
+use super::spans::Spans;
 use crate::os::clock;
 
 /// The file, opened at its first use and again after an error. Only between lines is it rotated.
@@ -35,6 +36,8 @@ pub(super) struct Rotating {
     disk: Option<u64>,
     /// Since when nothing has its name; until it is opened anew.
     gone_since: Option<Time>,
+    /// The index in which writes are recorded, and the time of the lines that are written next.
+    pub(super) index: Option<(Arc<Mutex<Spans>>, u64)>,
 }
 
 #[derive(Debug)]
@@ -83,7 +86,18 @@ impl Rotating {
     /// A file of woodward's own.
     pub(super) fn new(path: PathBuf, max_size: Option<u64>, keep: u32) -> Rotating {
         let (access, file, before, disk) = (None, None, None, None);
-        Rotating { path, max_size, keep, access, file, again_at: 0, before, disk, gone_since: None }
+        Rotating {
+            path,
+            max_size,
+            keep,
+            access,
+            file,
+            again_at: 0,
+            before,
+            disk,
+            gone_since: None,
+            index: None,
+        }
     }
 
     /// The log of services, which may lie anywhere.
@@ -173,6 +187,7 @@ impl Rotating {
     /// Appends the lines that fit into this file, at least one if it is empty.
     fn append_some(&mut self, lines: &[u8], goes_on: bool) -> Result<usize, (usize, io::Error)> {
         let (max_size, again_at) = (self.max_size, self.again_at);
+        let index = self.index.clone();
         let open = self.opened(goes_on).map_err(|error| (0, error))?;
         let goes_on = goes_on && open.torn;
         if open.torn && !goes_on {
@@ -185,6 +200,9 @@ impl Rotating {
             self.rotate();
             return Ok(0);
         };
+        if let Some((spans, at)) = index.filter(|_| open.regular && !goes_on) {
+            super::lock(&spans).note(open.id.1, open.size, at);
+        }
         let mut written = 0;
         while written < fit {
             match open.file.write(&lines[written..fit]) {

@@ -230,6 +230,17 @@ impl Sinks {
         if let Some(history) = &self.history {
             let _ = history.flushed().await;
         }
+        self.files_flushed().await;
+    }
+
+    /// Returns whether output can go to the journal.
+    #[cfg(feature = "full")]
+    pub(super) fn has_journal(&self) -> bool {
+        self.journal.is_some()
+    }
+
+    /// Resolves when the lines that were handed over are in their log files.
+    pub(super) async fn files_flushed(&self) {
         let devices: Vec<_> = lock(&self.files).values().cloned().collect();
         for device in devices {
             let _ = device.flushed().await;

@@ -9,6 +9,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::os::fd::OwnedFd;
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -22,7 +23,7 @@ use super::logger::Logger;
 use super::ring::{Read, Ring};
 use super::{Line, lock};
 use crate::os::pipe::LogPipe;
-use crate::plan::Probe;
+use crate::plan::{Probe, Stamp};
 
 /// The output of one child. Cheap to clone; all clones are the same stream.
 #[derive(Clone, Debug)]
@@ -102,7 +103,15 @@ impl Stream {
         }
     }
 
-    fn sources(&self) -> impl Iterator<Item = &Arc<Source>> {
+    /// Returns the log file and its `stamp` key, if the output goes to a file.
+    pub(crate) fn file(&self) -> Option<(&Path, Stamp)> {
+        match self.source.as_ref()?.sinks.first()? {
+            Sink::File(share, _) => Some((&share.log.path, share.stamp)),
+            Sink::Journal | Sink::Console(_) => None,
+        }
+    }
+
+    pub(super) fn sources(&self) -> impl Iterator<Item = &Arc<Source>> {
         self.source.iter().chain(&self.errors)
     }
 }
@@ -120,6 +129,11 @@ pub(super) struct Source {
     pub(super) waiters: Mutex<Waiters>,
     /// Lines dropped.
     pub(super) dropped: AtomicU64,
+    /// When this daemon began to read the pipe, in milliseconds since 1970.
+    #[cfg(feature = "full")]
+    pub(super) opened: u64,
+    /// When this daemon read the first line, or 0.
+    pub(super) first_line: AtomicU64,
     /// All of them get every line.
     pub(super) sinks: Vec<Sink>,
 }
@@ -151,7 +165,14 @@ pub(super) struct Intake {
     marks: VecDeque<(u64, Turn)>,
     /// The logger holds an unfinished line, or has losses to say.
     pub(super) pending: bool,
+    /// The position at which the output of the current generation begins, if this daemon started it.
+    began: i64,
+    /// The generation that exited last, and the positions between which its output is.
+    finished: (u64, i64, i64),
 }
+
+/// The last lines of a generation are taken from this many bytes.
+const FINAL_BYTES: i64 = 4 << 10;
 
 /// What [`Intake::read`] found.
 #[derive(Debug)]
@@ -169,7 +190,7 @@ impl Intake {
         // A child that an earlier daemon started goes on under its own generation.
         let [generation, incident] = pipe.last_writer();
         let turn = Turn { generation, incident, ended: false };
-        Intake { pipe, turn, marks: VecDeque::new(), pending: false }
+        Intake { pipe, turn, marks: VecDeque::new(), pending: false, began: i64::MIN, finished: (0, 0, 0) }
     }
 
     /// From here on it is the next one's. Whether the logger has to do something about it now.
@@ -178,6 +199,12 @@ impl Intake {
         while self.pipe.pump().is_ok_and(|moved| moved > 0) {}
         let unread = self.pipe.unread().unwrap_or(0);
         let next = next(self.last_turn());
+        let end = (self.pipe.position() + unread).cast_signed();
+        if next.ended {
+            self.finished = (next.generation, self.began, end);
+        } else if next.generation != self.last_turn().generation || self.last_turn().ended {
+            self.began = end;
+        }
         // Without it the next daemon would not know whose lines they are; they would still be there.
         let _ = self.pipe.set_writer([next.generation, next.incident]);
         if unread == 0 && self.marks.is_empty() {
@@ -188,13 +215,32 @@ impl Intake {
         unread > 0 || self.pending
     }
 
-    /// The last lines that an earlier daemon has passed on: number, time, generation, text. The time is that of the last of
-    /// them, the generation that of the last writer: nobody wrote down more.
-    pub(super) fn last_lines(&self, each: &mut impl FnMut((u64, u64, u64, &[u8]))) -> io::Result<()> {
-        let (bytes, at) = self.pipe.tail()?;
+    /// Returns the end of the output of a generation that has just exited, beginning with a whole line if there is one.
+    pub(super) fn final_bytes(&self, generation: u64) -> Vec<u8> {
+        let (finished, from, to) = self.finished;
+        if finished != generation || from == to {
+            return Vec::new();
+        }
+        let mut bytes = self.pipe.bytes_between(from.max(to - FINAL_BYTES), to).unwrap_or_default();
+        let is_cut =
+            from < to - bytes.len() as i64 && (from != i64::MIN || bytes.len() as i64 == FINAL_BYTES);
+        if is_cut {
+            bytes.drain(..memchr::memchr(b'\n', &bytes).map_or(bytes.len(), |newline| newline + 1));
+        }
+        bytes
+    }
+
+    /// Fills `ring` with the last lines that an earlier daemon passed on. `times` has the number, time and generation of those
+    /// lines if that daemon saved them. Any other line gets the time 0, which means unknown, and the last writer's generation.
+    pub(super) fn restore(&self, ring: &mut Ring, times: &[(u64, u64, u64)]) -> io::Result<()> {
+        let (bytes, _) = self.pipe.tail()?;
         let lines = memchr::memchr_iter(b'\n', &bytes).count() as u64;
         let first = self.pipe.first_line().saturating_sub(lines);
-        each_line(&bytes, first, false, &mut |seq, text| each((seq, at, self.turn.generation, text)));
+        each_line(&bytes, first, false, &mut |seq, text| {
+            let saved = times.binary_search_by_key(&seq, |saved| saved.0).map(|at| times[at]);
+            let (_, at, generation) = saved.unwrap_or((seq, 0, self.turn.generation));
+            ring.push(seq, at, generation, text);
+        });
         Ok(())
     }
 

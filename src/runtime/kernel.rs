@@ -576,6 +576,7 @@ impl Kernel {
                 self.record.fact(FactLine::note(clock::wall(), 0, path, generation.0, "main_process", text));
                 self.publisher.touch(self.engine.path_of(generation));
             }
+            WorkerEvent::ProbeFailed => self.publisher.touch(self.engine.path_of(generation)),
             WorkerEvent::LeftBehind(who) => live.remarks().left_behind = Some(who),
             WorkerEvent::Life(life) => self.hear_life(generation, life),
             WorkerEvent::Answered(n, answer) => self.hear_answer(generation, n, answer),

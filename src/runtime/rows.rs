@@ -12,6 +12,7 @@ use woodward_engine::{ByApply, Engine, Exit, Fact, FailedStart, Incident, Reason
 use super::Who;
 use super::journal::SavedAnnotation;
 use super::kept_view::{KeptRow, PlainRow};
+use super::readiness::with_last_result;
 use super::table::{Account, Table};
 use super::view::{Exhausted, HealthRecord, Held, Kind, Limit, Row, State};
 use super::worker::StartError;
@@ -27,6 +28,8 @@ pub(super) struct Running {
     pub(super) status: Option<String>,
     pub(super) health: Option<HealthRecord>,
     pub(super) dropped: u64,
+    /// Why the last attempt of the readiness probe failed.
+    pub(super) probe_failure: Option<String>,
 }
 
 impl Running {
@@ -327,7 +330,9 @@ impl Annotations {
         };
         let condition = worker.and_then(|worker| worker.plan.ready.as_ref());
         let waits_for = match row.state {
-            view::State::Starting => condition.map(|condition| hide(&path, &probe(condition))),
+            view::State::Starting => condition.map(|condition| {
+                hide(&path, &with_last_result(probe(condition), running.probe_failure.as_deref()))
+            }),
             view::State::Waiting => row.waits_for.map(|id| engine.path(id)),
             _ => None,
         };

@@ -226,7 +226,8 @@ ready.exec = ["false", "${env.REDIS_PASSWORD}"]
     bed.wait("the verdict", |handle| told(handle, "ready") && told(handle, "sick")).await;
     let is_asked = |handle: &Handle| handle.view().row("t/b").is_some_and(|row| row.state == State::Starting);
     bed.wait("the one that is not ready", is_asked).await;
-    assert_eq!(bed.row("t/b").waits_for.as_deref(), Some("exec false (not shown)"));
+    let waits_for = bed.row("t/b").waits_for.unwrap_or_default();
+    assert_eq!(waits_for.trim_end_matches(" (exit 1)"), "exec false (not shown)");
     let facts = bed.handle.record().facts("t/a");
     let facts = serde_json::to_string(&facts.iter().map(|fact| &**fact).collect::<Vec<_>>()).unwrap();
     assert!(facts.contains("true (not shown)") && facts.contains("false (not shown)"), "{facts}");

@@ -9,6 +9,7 @@ mod health;
 mod many;
 pub mod notify;
 mod operator;
+mod probes;
 mod readiness;
 mod services;
 mod sockets;

@@ -81,6 +81,16 @@ fn lines_and_facts_are_found_by_path_and_explained() {
 }
 
 #[test]
+fn logs_searches_the_journal_for_lines_that_are_no_longer_in_memory() {
+    let bed = up("seq 1500; exec sleep 1000");
+    bed.wait("journalctl -o cat SYSLOG_IDENTIFIER=t/a | grep -qx 1500");
+    let lines = bed.sh("woodward logs --since 1h t/a");
+    let numbers: Vec<u32> = lines.lines().filter_map(|line| line.rsplit(' ').next()?.parse().ok()).collect();
+    assert_eq!(numbers, (1..=1500).collect::<Vec<_>>());
+    bed.sh("systemctl stop woodward");
+}
+
+#[test]
 fn a_journald_that_is_away_for_a_while_costs_no_line_and_no_service_waits() {
     let bed = up("while :; do i=$((i+1)); echo line $i; echo $i > /run/count; sleep 0.02; done");
     bed.sh("systemctl stop systemd-journald.service 2>/dev/null; true");

@@ -27,7 +27,7 @@ use super::kinds::FactKind;
 use crate::record::view::Row;
 
 /// Lines of output shown of the one that ended.
-const LAST_LINES: usize = 5;
+const LAST_LINES: usize = super::last_lines::COUNT;
 /// Steps shown of a long chain: so many from its beginning, so many from its end.
 const FIRST_STEPS: usize = 6;
 const LAST_STEPS: usize = 18;
@@ -265,7 +265,10 @@ impl<'a> Chain<'a> {
         let its = lines.iter().filter(|line| line.path == ended.path && line.generation == ended.generation);
         let mut last: Vec<Line> = its.rev().take(LAST_LINES).map(|line| (**line).clone()).collect();
         last.reverse();
-        last
+        // The in-memory log has whole lines, but it may have lost them, or their times, since the crash.
+        let stored = ended.last_lines();
+        let is_intact = last.len() >= stored.len() && last.iter().all(|line| line.at > 0);
+        if is_intact || stored.is_empty() { last } else { stored }
     }
 }
 

@@ -1,7 +1,7 @@
 //! The answer as a person reads it, in 80 columns.
 
 use super::{Step, Why};
-use crate::record::format::{clock, clock_ms, day, leaf, printable};
+use crate::record::format::{clock, clock_ms, day, leaf, line_clock, printable};
 
 const WIDTH: usize = 80;
 /// `03:12:40.118`.
@@ -27,7 +27,11 @@ impl Why {
             let title = format!("last lines of {} before its end (woodward logs {of}):", leaf(of));
             wrap(&mut out, "", 0, &title);
             for line in &self.lines {
-                out.push_str(&format!("      {} {}\n", clock(line.at, self.zone), printable(&line.text)));
+                out.push_str(&format!(
+                    "      {} {}\n",
+                    line_clock(line.at, self.zone),
+                    printable(&line.text)
+                ));
             }
         }
         out

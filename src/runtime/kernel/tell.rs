@@ -9,6 +9,7 @@ use super::super::sockets;
 use super::super::worker::StartError;
 use super::Kernel;
 use crate::os::clock;
+use crate::record::Stream;
 use crate::record::fact::{Extras, FactContext, FactLine};
 use crate::record::format::is_within;
 use crate::record::kinds::FactKind;
@@ -39,6 +40,16 @@ fn leftovers(fact: &Fact, line: &FactLine, who: &str) -> FactLine {
     }
     let text = format!("killed what was left of it: {who}");
     FactLine::note(at, incident, path, generation, "leftovers_killed", text)
+}
+
+/// Returns whether the event reports a failed start or an exit other than an orderly stop.
+fn is_unexpected_exit(what: What) -> bool {
+    matches!(
+        what,
+        What::StartFailed { .. }
+            | What::Ended { asked: false, .. }
+            | What::Ended { reason: Reason::Sick | Reason::NotReady, .. }
+    )
 }
 
 /// What nobody is shown of the tree that `path` is in.
@@ -115,6 +126,17 @@ impl Kernel {
             // It says what was asked.
             line.text = hide(secrets, &line.text);
         }
+        if let Some(child) = live.map(|live| &live.worker.child) {
+            if let Some(stream) = child.stream.as_ref().filter(|_| is_unexpected_exit(fact.what)) {
+                line.keep_last_lines(stream, |text| hide(secrets, text));
+            }
+            // `logs` finds the file through these fields when no daemon is running.
+            if let Some((file, stamp)) =
+                child.stream.as_ref().filter(|_| fact.what == What::Started).and_then(Stream::file)
+            {
+                line = line.with("log_file", file.to_string_lossy()).with("log_stamp", stamp.name());
+            }
+        }
         if let (What::LimitExceeded { .. }, None, Some((above, _))) =
             (fact.what, account, line.path.rsplit_once('/'))
         {
@@ -151,6 +173,7 @@ impl Kernel {
                 let running = Running {
                     pid: live.and_then(|live| live.worker.pid()),
                     status: live.and_then(|live| live.notified()?.text()),
+                    probe_failure: live.and_then(|live| live.worker.not_ready()),
                     health: live.and_then(|live| Some(live.watched.as_ref()?.record_of_health.clone())),
                     dropped: children
                         .get(&*engine.path(row.path))

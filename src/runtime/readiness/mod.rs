@@ -58,6 +58,15 @@ impl NotReady {
     }
 }
 
+/// Appends the reason of the last failed attempt to the description of a probe: `tcp 127.0.0.1:80 (connection refused)`.
+pub(crate) fn with_last_result(probe: String, why: Option<&str>) -> String {
+    let Some(why) = why else { return probe };
+    // A reason begins with the address or command, which the description already contains.
+    let result =
+        why.split_once(": ").filter(|(what, _)| probe.contains(what)).map_or(why, |(_, result)| result);
+    format!("{probe} ({result})")
+}
+
 /// The host has run out of something that woodward itself needs.
 pub(crate) fn is_lack(error: &std::io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM | libc::ENOBUFS))

@@ -28,6 +28,7 @@
 
 mod commands;
 mod listening;
+mod probe_output;
 mod probing;
 mod state;
 
@@ -67,6 +68,8 @@ pub(super) enum WorkerEvent {
     MainProcess(String),
     /// These processes were left of it, though nobody had asked it to end; they are killed.
     LeftBehind(String),
+    /// The readiness probe failed for a different reason than before.
+    ProbeFailed,
     /// `STATUS=` of sd_notify; empty: nothing any more.
     Status(String),
     /// `RELOADING=1` or `STOPPING=1`, in a word; `None`: the reload is over.

@@ -1,6 +1,7 @@
 //! From the readiness condition of a plan to the attempts that prove it.
 
 use std::io::ErrorKind;
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use tokio::net::unix::pipe;
@@ -9,6 +10,7 @@ use tokio::task::AbortHandle;
 use woodward_engine::Exit;
 
 use super::commands::Additions;
+use super::probe_output::ProbeOutput;
 use super::state::WorkerState;
 use crate::diagnostic::durations;
 use crate::os::{ProcessEvent, SpawnError};
@@ -72,7 +74,7 @@ pub(in crate::runtime) async fn ask_once(worker: &Arc<WorkerState>, probe: &Prob
         Probe::Exec(command) if command.first().is_some_and(|name| name.starts_with(OWN)) => {
             worker.context.tasks.ask(&worker.child.path, &command[0]).await.map_err(NotReady::new)
         }
-        Probe::Exec(command) => run(worker, command, Vec::new()).await,
+        Probe::Exec(command) => run_probe(worker, command).await,
         _ => match readiness::ask(probe).await {
             // The kernel accepts for who listens, until the queue is full.
             Some(Ok(())) if matches!(probe, Probe::Tcp(_) | Probe::Unix(_)) && worker.is_suspended() => {
@@ -82,6 +84,20 @@ pub(in crate::runtime) async fn ask_once(worker: &Arc<WorkerState>, probe: &Prob
             None => Err(NotReady::new("it cannot be asked again".to_owned())),
         },
     }
+}
+
+/// Runs a probe command once. If it fails, the last line of its output becomes part of the reason.
+async fn run_probe(worker: &Arc<WorkerState>, command: &[String]) -> Result<(), NotReady> {
+    let (mut output, writer) = ProbeOutput::new(worker.log_pipe())
+        .map_err(|error| NotReady { why: format!("cannot create a pipe: {error}"), is_unasked: true })?;
+    let Err(mut failure) = output.read_until(run(worker, command, Vec::new(), Some(writer))).await else {
+        output.discard();
+        return Ok(());
+    };
+    if let Some(line) = output.last_line() {
+        failure.why = format!("{}: {line}", failure.why);
+    }
+    Err(failure)
 }
 
 /// A reload command. One that is asked for while another runs waits for its end: the configuration may be another by then.
@@ -95,7 +111,7 @@ pub(in crate::runtime) async fn run_once(
         return Err(NotReady::new("it has ended meanwhile".to_owned()));
     }
     let name = container::inside(command).first().map_or("", String::as_str);
-    limited(name, run(worker, command, additions)).await
+    limited(name, run(worker, command, additions, worker.log_pipe())).await
 }
 
 /// It has as long as other commands that people wait for.
@@ -107,12 +123,17 @@ async fn limited(name: &str, run: impl Future<Output = Result<(), NotReady>>) ->
 }
 
 /// One run of a command of the service; killed when nobody waits for it any more.
-async fn run(worker: &Arc<WorkerState>, command: &[String], additions: Additions) -> Result<(), NotReady> {
+async fn run(
+    worker: &Arc<WorkerState>,
+    command: &[String],
+    additions: Additions,
+    output: Option<Arc<OwnedFd>>,
+) -> Result<(), NotReady> {
     let number = worker.next_helper();
     let (tell, told) = oneshot::channel();
     let mut tell = Some(tell);
     let name = container::inside(command).first().map_or("", String::as_str);
-    worker.launch_helper(number, command, additions, move |event| {
+    worker.launch_helper(number, command, additions, output, move |event| {
         let outcome = match event {
             ProcessEvent::Started { .. } | ProcessEvent::Emptied => return,
             ProcessEvent::Failed(error) => {

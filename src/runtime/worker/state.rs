@@ -524,6 +524,7 @@ impl WorkerState {
     /// The condition does not hold yet.
     pub(super) fn holds_not(&self, why: &str) {
         self.lock().rare().not_ready = Some(why.to_owned());
+        self.say(WorkerEvent::ProbeFailed);
     }
 
     fn is_ready_by_word(&self) -> bool {

@@ -259,7 +259,7 @@ export function child(known, path) {
           continue;
         }
         const one = el("div", { "data-id": id, class: line.stream === "stderr" && "error" },
-          el("time", {}, clock(line.at)), line.path === path ? " " : ` ${line.path.slice(path.length + 1)}: `, text);
+          el("time", {}, line.at === 0 ? "--:--:--" : clock(line.at)), line.path === path ? " " : ` ${line.path.slice(path.length + 1)}: `, text);
         seen.set(id, one);
         output.append(one);
       }

@@ -64,7 +64,7 @@ impl WorkerState {
             generation: self.generation.0,
             role: Role::Main,
             additions,
-            output: self.child.stream.as_ref().and_then(Stream::writer),
+            output: self.log_pipe(),
             descriptors,
             kill: plan.stop.kill,
             sink: self.main_sink(),
@@ -144,7 +144,7 @@ impl WorkerState {
             log.helpers
         };
         let worker = self.clone();
-        self.launch_helper(number, command, additions, move |event| {
+        self.launch_helper(number, command, additions, self.log_pipe(), move |event| {
             worker.record(|log| {
                 if !matches!(log.helper, Helper::Running(current) if current == number) {
                     return;
@@ -168,12 +168,18 @@ impl WorkerState {
         program
     }
 
+    /// Returns the pipe that leads to the service's log, if its output is captured.
+    pub(in crate::runtime::worker) fn log_pipe(&self) -> Option<Arc<OwnedFd>> {
+        self.child.stream.as_ref().and_then(Stream::writer)
+    }
+
     /// Runs `command` as helper `number` of this generation.
     pub(in crate::runtime::worker) fn launch_helper(
         &self,
         number: u32,
         command: &[String],
         additions: Additions,
+        output: Option<Arc<OwnedFd>>,
         sink: impl FnMut(ProcessEvent) + Send + 'static,
     ) {
         let mut additions = additions;
@@ -184,7 +190,7 @@ impl WorkerState {
             generation: self.generation.0,
             role: Role::Helper(number),
             additions,
-            output: self.child.stream.as_ref().and_then(Stream::writer),
+            output,
             descriptors: Vec::new(),
             kill: self.child.plan.stop.kill,
             sink: Box::new(sink),

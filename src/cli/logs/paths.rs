@@ -1,0 +1,133 @@
+//! Resolves the paths and patterns that `logs` and `events` take, in running daemons or in the histories.
+
+use std::path::Path;
+
+use crate::cli::cluster::not_here;
+use crate::cli::last::{self, Last};
+use crate::cli::selection::{is_pattern, matching};
+use crate::cli::target::{Target, warn_if_silent};
+use crate::control::client::{Client, Endpoint};
+use crate::report::{Code, Failure};
+use crate::runtime::view::Row;
+
+/// A daemon and the full paths that are selected in it. No paths means everything.
+pub type Query<'c> = (&'c Endpoint, Vec<String>);
+
+/// What the command line selects.
+pub enum Selected<'c> {
+    /// Services of running daemons.
+    Running(&'c Client, Vec<Query<'c>>),
+    /// Services that only the histories know. The command shows what is stored and then reports `failure`.
+    Stored {
+        /// The trees that have a history.
+        known: Vec<Last>,
+        /// The full paths. No paths means everything.
+        paths: Vec<String>,
+        /// Why no daemon can answer.
+        failure: Failure,
+    },
+}
+
+/// The arguments that say which services are meant and where to look for them.
+pub struct Scope<'a> {
+    /// Paths and patterns.
+    pub paths: &'a [String],
+    /// `--state`.
+    pub state: Option<&'a Path>,
+    /// `--socket`.
+    pub target: &'a Target,
+    /// Following needs a running daemon.
+    pub follow: bool,
+    /// The consequence that a warning names if a daemon does not respond.
+    pub missing: &'a str,
+}
+
+impl Scope<'_> {
+    /// Resolves the paths. `client` is the result of looking for daemons.
+    pub fn select<'c>(&self, client: Result<&'c Client, Failure>) -> Result<Selected<'c>, Failure> {
+        let known = || last::known(self.state, self.target.is_settled());
+        let client = match client {
+            Ok(client) => client,
+            Err(failure) if failure.code == Code::NoDaemon && !self.follow => {
+                let known = known();
+                if known.is_empty() {
+                    return Err(failure);
+                }
+                return Ok(Selected::Stored { paths: self.in_histories(&known)?, known, failure });
+            }
+            Err(failure) => return Err(failure),
+        };
+        match self.in_daemons(client) {
+            Ok(queries) => Ok(Selected::Running(client, queries)),
+            // The path may belong to a tree whose own daemon is not running.
+            Err(unknown) if unknown.code == Code::Usage && !self.follow => {
+                let known = known();
+                let Ok(paths) = self.in_histories(&known) else { return Err(unknown) };
+                let Some(gone) = paths.iter().find(|path| client.locate(path).is_err()) else {
+                    return Err(unknown);
+                };
+                Ok(Selected::Stored { failure: last::gone(client, gone), known, paths })
+            }
+            Err(failure) => Err(failure),
+        }
+    }
+
+    fn in_daemons<'c>(&self, client: &'c Client) -> Result<Vec<Query<'c>>, Failure> {
+        if self.paths.is_empty() || self.paths.iter().any(|asked| is_pattern(asked)) {
+            warn_if_silent(client, self.missing);
+        }
+        let mut queries: Vec<Query<'c>> =
+            client.endpoints().iter().map(|endpoint| (endpoint, Vec::new())).collect();
+        if self.paths.is_empty() {
+            return Ok(queries);
+        }
+        for asked in self.paths {
+            let mut found = false;
+            if is_pattern(asked) {
+                for (endpoint, paths) in &mut queries {
+                    let rows: Vec<Row> = client.get(endpoint, "/v1/status")?;
+                    let matches = matching(asked, rows.iter().map(|row| row.path.as_str()))?;
+                    found |= !matches.is_empty();
+                    paths.extend(matches.into_iter().map(str::to_owned));
+                }
+            } else {
+                let (owner, path) =
+                    client.locate(asked).map_err(|problem| not_here(client, asked, problem))?;
+                let query = queries.iter_mut().find(|(endpoint, _)| endpoint.socket == owner.socket);
+                found = query.map(|(_, paths)| paths.push(path)).is_some();
+            }
+            if !found {
+                return Err(no_match(asked));
+            }
+        }
+        queries.retain(|(_, paths)| !paths.is_empty());
+        Ok(queries)
+    }
+
+    fn in_histories(&self, known: &[Last]) -> Result<Vec<String>, Failure> {
+        let mut paths = Vec::new();
+        for asked in self.paths {
+            if !is_pattern(asked) {
+                paths.push(last::locate(known, asked)?.1);
+                continue;
+            }
+            let all = known.iter().flat_map(|last| &last.rows).map(|row| row.path.as_str());
+            let matches = matching(asked, all)?;
+            if matches.is_empty() {
+                return Err(no_match(asked));
+            }
+            paths.extend(matches.into_iter().map(str::to_owned));
+        }
+        Ok(paths)
+    }
+}
+
+fn no_match(pattern: &str) -> Failure {
+    Failure::usage(format!("cannot find {pattern}: no path matches"))
+        .hint("run `woodward status --all` to list all paths")
+}
+
+/// Returns whether `path` is at or below one of `selected`. An empty selection contains everything.
+pub fn contains(selected: &[String], path: &str) -> bool {
+    selected.is_empty() || selected.iter().any(|top| crate::record::format::is_within(path, top))
+}

@@ -1,0 +1,320 @@
+//! Combines the daemon's memory, log files and the journal into one sequence of lines.
+//!
+//! The newest lines always come from memory, because it has their numbers and exact times, and lines that are not written yet.
+//! Older lines come from where the service's output is stored. The two never overlap.
+
+use std::cell::LazyCell;
+use std::cmp::Reverse;
+use std::collections::binary_heap::{BinaryHeap, PeekMut};
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+use super::files::FileCursor;
+use super::filter::Filter;
+use super::journal::{self, JournalCursor};
+use super::warnings::{Loss, Warnings};
+use crate::record::Line;
+use crate::record::fact::FactLine;
+use crate::record::kinds::FactKind;
+use crate::record::stores::{Store, StoredFile};
+
+/// The read buffers of all files together take about this many bytes.
+const BUFFERS: usize = 8 << 20;
+/// The smallest and the largest read buffer. The largest still fits into the CPU's cache.
+const BLOCK_SIZE: (usize, usize) = (4 << 10, 128 << 10);
+/// A service is assumed to print its first line within this many milliseconds of starting.
+const QUIET_START: u64 = 60_000;
+/// A line is assumed to reach its file or the journal within this many milliseconds.
+const WRITE_DELAY: u64 = 1000;
+
+/// The path of a service and the name of one of its output streams.
+pub type StreamKey = (String, Option<String>);
+
+/// A line that was found.
+#[derive(Clone)]
+pub struct Entry {
+    /// The line.
+    pub line: Line,
+    /// The time by which it is merged: its own, or the earliest possible one if that is unknown.
+    pub order: u64,
+}
+
+impl Entry {
+    fn empty() -> Entry {
+        let line =
+            Line { seq: 0, at: 0, path: String::new(), generation: 0, text: String::new(), stream: None };
+        Entry { line, order: 0 }
+    }
+}
+
+/// A source of lines, oldest first.
+pub trait Cursor {
+    /// Overwrites `entry` with the next line that `filter` selects, reusing its buffers. Returns false at the end.
+    fn next(&mut self, filter: &Filter, entry: &mut Entry, warnings: &mut Warnings) -> bool;
+
+    /// Tells the cursor that only its last `count` lines are needed, so that it may skip earlier ones.
+    fn skip_to_last(&mut self, _count: usize) {}
+}
+
+/// Lines from the daemon's memory that have already been filtered.
+impl Cursor for std::vec::IntoIter<Line> {
+    fn next(&mut self, _: &Filter, entry: &mut Entry, _: &mut Warnings) -> bool {
+        Iterator::next(self).map(|line| *entry = Entry { order: line.at, line }).is_some()
+    }
+}
+
+/// One output stream: where it is stored, and the unbroken run of its newest lines that is in memory.
+struct Stream<'a> {
+    store: &'a Store,
+    /// The number and time of the first line of that run.
+    first: Option<(u64, u64)>,
+}
+
+impl Stream<'_> {
+    fn key(&self) -> StreamKey {
+        (self.store.path.clone(), self.store.stream.clone())
+    }
+
+    /// Returns the first line of the run if this daemon has read earlier lines that are no longer in memory.
+    fn truncated_at(&self) -> Option<(u64, u64)> {
+        self.first.filter(|(seq, at)| *seq > 1 && *at >= self.store.opened)
+    }
+
+    /// Returns the time from which memory has every line.
+    fn memory_from(&self) -> u64 {
+        self.truncated_at().map_or(self.store.opened, |(_, at)| at + 1)
+    }
+}
+
+/// What the history says about output that a service may have written earlier.
+#[derive(Default)]
+struct Past {
+    /// The first start of each service.
+    first_start: HashMap<String, u64>,
+    /// The last event of each service in earlier runs of woodward, whose in-memory logs are gone.
+    earlier_run: HashMap<String, u64>,
+}
+
+impl Past {
+    fn of(histories: Vec<Vec<FactLine>>) -> Past {
+        let mut past = Past::default();
+        for facts in histories {
+            let run =
+                facts.iter().rposition(|fact| fact.is(FactKind::DaemonStarted) && !fact.flag("follows"));
+            for (index, fact) in facts.into_iter().enumerate() {
+                if fact.is(FactKind::Started) {
+                    past.first_start.entry(fact.path.clone()).or_insert(fact.at);
+                }
+                if run.is_some_and(|run| index < run) {
+                    past.earlier_run.insert(fact.path, fact.at);
+                }
+            }
+        }
+        past
+    }
+
+    /// Returns whether the stream had output before `oldest`, which may be late by `delay` milliseconds.
+    fn has_output_before(&self, store: &Store, oldest: u64, delay: u64) -> bool {
+        let started = self.first_start.get(&store.path).filter(|at| **at < store.opened);
+        store.first_line.is_some_and(|at| at + delay < oldest)
+            || started.is_some_and(|at| at + QUIET_START < oldest)
+    }
+}
+
+/// A search in progress.
+pub struct Search<'a> {
+    filter: &'a Filter,
+    cursors: Vec<Box<dyn Cursor>>,
+    /// The number and time from which each stream's lines are taken from memory. All lines are taken for any other stream.
+    cuts: HashMap<StreamKey, (u64, u64)>,
+    warnings: Warnings,
+}
+
+impl<'a> Search<'a> {
+    /// Opens the sources. `memory` has the lines of the daemons, oldest first. `histories` is called only if it is needed.
+    pub fn new(
+        filter: &'a Filter,
+        stores: &[Store],
+        mut memory: Vec<Line>,
+        histories: impl FnOnce() -> Vec<Vec<FactLine>>,
+    ) -> Search<'a> {
+        let mut search =
+            Search { filter, cursors: Vec::new(), cuts: HashMap::new(), warnings: Warnings::default() };
+        let past = LazyCell::new(|| Past::of(histories()));
+        let runs = newest_runs(&memory);
+        let mut files: BTreeMap<&std::path::Path, (&StoredFile, Vec<Stream<'_>>)> = BTreeMap::new();
+        let mut journals: BTreeMap<u32, Vec<Stream<'_>>> = BTreeMap::new();
+        let mut unstored = Vec::new();
+        for store in stores {
+            let stream = Stream { store, first: runs.get(&(&*store.path, store.stream.as_deref())).copied() };
+            match (&store.file, store.journal_uid) {
+                (Some(file), _) => files.entry(&file.name).or_insert((file, Vec::new())).1.push(stream),
+                (None, Some(uid)) => journals.entry(uid).or_default().push(stream),
+                (None, None) => unstored.push(stream),
+            }
+        }
+        let block_size = (BUFFERS / files.len().max(1)).clamp(BLOCK_SIZE.0, BLOCK_SIZE.1);
+        for (file, streams) in files.into_values() {
+            if !search.memory_suffices(&streams) && !search.add_file(file, &streams, block_size, &past) {
+                unstored.extend(streams);
+            }
+        }
+        let mut journal_cursors = Vec::new();
+        for (uid, streams) in journals {
+            if search.memory_suffices(&streams) {
+                continue;
+            }
+            match search.open_journal(uid, &streams, &past) {
+                Ok(cursor) => journal_cursors.push(cursor),
+                Err(error) => {
+                    search.warnings.unreadable("the journal", &error);
+                    unstored.extend(streams);
+                }
+            }
+        }
+        for Stream { store, first } in unstored {
+            let until = match first {
+                _ if store.opened == u64::MAX => Some(u64::MAX),
+                Some((2.., 0)) => Some(store.opened),
+                Some((2.., at)) => Some(at),
+                _ if filter.since >= store.opened => None,
+                _ => past.earlier_run.get(&store.path).copied(),
+            };
+            until.into_iter().for_each(|until| search.warnings.gap(&store.path, until, Loss::Memory));
+        }
+        search.filter_memory(stores, &mut memory);
+        for mut cursor in journal_cursors {
+            cursor.take_from(&mut memory);
+            search.cursors.push(Box::new(cursor));
+        }
+        search.cursors.push(Box::new(memory.into_iter()));
+        search
+    }
+
+    /// Returns whether memory has the whole range. If so, lines that an earlier daemon left behind are excluded.
+    fn memory_suffices(&mut self, streams: &[Stream<'_>]) -> bool {
+        let suffices = streams.iter().all(|stream| stream.memory_from() <= self.filter.since);
+        if suffices {
+            self.cuts.extend(streams.iter().map(|stream| (stream.key(), (0, stream.memory_from()))));
+        }
+        suffices
+    }
+
+    /// Adds a log file. Returns false if nothing can be read from it.
+    fn add_file(
+        &mut self,
+        file: &StoredFile,
+        streams: &[Stream<'_>],
+        block_size: usize,
+        past: &impl std::ops::Deref<Target = Past>,
+    ) -> bool {
+        // A shared file does not record which service wrote a line.
+        let label =
+            if file.writers > 1 { file.name.display().to_string() } else { streams[0].store.path.clone() };
+        let Some(mut cursor) = FileCursor::open(file, label, block_size, &mut self.warnings) else {
+            return false;
+        };
+        let memory_from = streams.iter().map(Stream::memory_from).max().unwrap_or(u64::MAX);
+        let (oldest, is_exact) = cursor.oldest();
+        let is_full = file.keep.is_some_and(|keep| keep > 0 && cursor.rotated() >= keep as usize);
+        let (oldest, delay) = (oldest.min(memory_from), if is_exact { 0 } else { WRITE_DELAY });
+        if self.filter.since <= oldest
+            && (is_full || streams.iter().any(|stream| past.has_output_before(stream.store, oldest, delay)))
+        {
+            streams.iter().for_each(|stream| self.warnings.gap(&stream.store.path, oldest, Loss::File));
+        }
+        if file.writers > streams.iter().map(|stream| &stream.store.path).collect::<HashSet<_>>().len() {
+            let name = file.name.display();
+            self.warnings
+                .other(format!("{name} is shared; lines shown with that name may be from other services"));
+        }
+        let cut = cursor.leave_to_memory(memory_from);
+        self.cuts.extend(streams.iter().map(|stream| (stream.key(), (0, cut))));
+        self.cursors.push(Box::new(cursor));
+        true
+    }
+
+    /// Opens the journal. Its times differ from those in memory, so the two are divided by line number.
+    fn open_journal(
+        &mut self,
+        uid: u32,
+        streams: &[Stream<'_>],
+        past: &impl std::ops::Deref<Target = Past>,
+    ) -> std::io::Result<JournalCursor> {
+        let oldest = journal::oldest(uid)?;
+        let cut =
+            |stream: &Stream<'_>| (stream.truncated_at().map_or(0, |(seq, _)| seq + 1), stream.store.opened);
+        let cuts: HashMap<_, _> = streams.iter().map(|stream| (stream.key(), cut(stream))).collect();
+        let cursor = JournalCursor::open(uid, cuts.clone(), self.filter)?;
+        self.cuts.extend(cuts);
+        for stream in streams {
+            let oldest = oldest.min(stream.memory_from());
+            if self.filter.since <= oldest && past.has_output_before(stream.store, oldest, WRITE_DELAY) {
+                self.warnings.gap(&stream.store.path, oldest, Loss::Journal);
+            }
+        }
+        Ok(cursor)
+    }
+
+    /// Keeps the lines in memory that match and that no other source supplies.
+    fn filter_memory(&mut self, stores: &[Store], memory: &mut Vec<Line>) {
+        let opened: HashMap<&str, u64> = stores.iter().map(|store| (&*store.path, store.opened)).collect();
+        memory.retain(|line| {
+            let cut = self.cuts.get(&(line.path.clone(), line.stream.clone()));
+            // A line without a time was written before this daemon started.
+            let latest = if line.at > 0 { line.at } else { opened.get(&*line.path).copied().unwrap_or(u64::MAX) };
+            let is_selected = cut.is_none_or(|(seq, at)| line.seq >= *seq && line.at >= *at)
+                && self.filter.overlaps(line.at, latest)
+                && self.filter.matches(&line.text);
+            if is_selected && line.at == 0 && self.filter.has_range() {
+                let path = &line.path;
+                self.warnings.other(format!(
+                    "some lines of {path} lost their times when the daemon restarted and may be outside the range"
+                ));
+            }
+            is_selected
+        });
+    }
+
+    /// Skips most lines that cannot be among the last `count`. The filter must select every line.
+    pub fn skip_to_last(&mut self, count: usize) {
+        self.cursors.iter_mut().for_each(|cursor| cursor.skip_to_last(count));
+    }
+
+    /// Passes every line to `each`, oldest first, and returns the warnings. `each` may swap the entry for another one.
+    pub fn run(mut self, mut each: impl FnMut(&mut Entry)) -> Warnings {
+        let mut entries = vec![Entry::empty(); self.cursors.len()];
+        let mut queue = BinaryHeap::new();
+        for (index, (cursor, entry)) in self.cursors.iter_mut().zip(&mut entries).enumerate() {
+            if cursor.next(self.filter, entry, &mut self.warnings) {
+                queue.push(Reverse((entry.order, index)));
+            }
+        }
+        while let Some(mut first) = queue.peek_mut() {
+            let index = first.0.1;
+            let entry = &mut entries[index];
+            each(entry);
+            if self.cursors[index].next(self.filter, entry, &mut self.warnings) {
+                first.0.0 = entry.order;
+            } else {
+                PeekMut::pop(first);
+            }
+        }
+        self.warnings
+    }
+}
+
+/// Returns the number and time of the first line of each stream's last run of consecutive lines. A burst of output can leave
+/// older lines in memory with a gap after them.
+fn newest_runs(memory: &[Line]) -> HashMap<(&str, Option<&str>), (u64, u64)> {
+    let mut runs = HashMap::new();
+    for line in memory {
+        let this = (line.seq, line.at);
+        let (first, last) = runs.entry((&*line.path, line.stream.as_deref())).or_insert((this, line.seq));
+        // The pieces of a long line have the same number.
+        if !(*last..=*last + 1).contains(&line.seq) {
+            *first = this;
+        }
+        *last = line.seq;
+    }
+    runs.into_iter().map(|(key, (first, _))| (key, first)).collect()
+}

@@ -1,0 +1,92 @@
+//! Captures the output of a probe command. Only the output of a failed probe is added to the service's log.
+
+use std::fs::{File, OpenOptions, Permissions};
+use std::io::{self, Write};
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::sync::Arc;
+
+use tokio::io::AsyncReadExt;
+use tokio::net::unix::pipe;
+
+/// The end of the output is kept. This much can be written to a pipe atomically, including a final newline.
+const KEPT: usize = libc::PIPE_BUF - 1;
+/// The number of characters of the last line that become part of the failure reason.
+const QUOTED: usize = 200;
+
+/// The output of one run. Dropping it writes the output to the log, so a probe that timed out is logged too.
+pub(super) struct ProbeOutput {
+    reader: pipe::Receiver,
+    bytes: Vec<u8>,
+    log: Option<Arc<OwnedFd>>,
+}
+
+impl ProbeOutput {
+    /// Returns the capture and the descriptor that the probe writes to. `log` is the service's own output pipe.
+    pub(super) fn new(log: Option<Arc<OwnedFd>>) -> io::Result<(ProbeOutput, Arc<OwnedFd>)> {
+        let (reader, writer) = io::pipe()?;
+        let writer = File::from(OwnedFd::from(writer));
+        // A probe that runs as another user must be able to open /dev/stdout.
+        let _ = writer.set_permissions(Permissions::from_mode(0o622));
+        let reader = pipe::Receiver::from_owned_fd(reader.into())?;
+        Ok((ProbeOutput { reader, bytes: Vec::new(), log }, Arc::new(writer.into())))
+    }
+
+    /// Reads the output until `exit` resolves, so that a full pipe never blocks the probe.
+    pub(super) async fn read_until<T>(&mut self, exit: impl Future<Output = T>) -> T {
+        let read = async {
+            while let Ok(1..) = self.reader.read_buf(&mut self.bytes).await {
+                self.trim();
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            outcome = exit => outcome,
+            never = read => never,
+        }
+    }
+
+    /// Discards the output of a probe that succeeded.
+    pub(super) fn discard(mut self) {
+        self.log = None;
+    }
+
+    /// Returns the last line that is not blank.
+    pub(super) fn last_line(&mut self) -> Option<String> {
+        self.read_rest();
+        let text = String::from_utf8_lossy(&self.bytes);
+        let line = text.lines().map(str::trim).rfind(|line| !line.is_empty())?;
+        Some(crate::record::format::printable(line).chars().take(QUOTED).collect())
+    }
+
+    /// Reads what is in the pipe now. The amount is limited, because a leftover process may keep writing.
+    fn read_rest(&mut self) {
+        let mut piece = [0; 4096];
+        for _ in 0..16 {
+            let Ok(length @ 1..) = nix::unistd::read(&self.reader, &mut piece) else { break };
+            self.bytes.extend_from_slice(&piece[..length]);
+            self.trim();
+        }
+    }
+
+    fn trim(&mut self) {
+        self.bytes.drain(..self.bytes.len().saturating_sub(KEPT));
+    }
+}
+
+impl Drop for ProbeOutput {
+    fn drop(&mut self) {
+        let Some(log) = self.log.take() else { return };
+        self.read_rest();
+        match self.bytes.last() {
+            None => return,
+            Some(b'\n') => {}
+            Some(_) => self.bytes.push(b'\n'),
+        }
+        // The service's descriptor blocks and the daemon must not, so the pipe is opened again. If it is full, the output is lost.
+        let name = format!("/proc/self/fd/{}", log.as_raw_fd());
+        let pipe = OpenOptions::new().write(true).custom_flags(libc::O_NONBLOCK).open(name);
+        let _ = pipe.and_then(|mut pipe| pipe.write(&self.bytes));
+    }
+}

@@ -1,0 +1,167 @@
+//! `logs` searches stored output, and `logs` and `events` select by path, time and text.
+
+use std::process::Command;
+
+use serde_json::Value;
+
+use super::{TREE, check};
+use crate::support::bed::{Bed, kill};
+use crate::support::daemon::kill_the_daemon;
+
+/// Prints an error, and then more lines than fit into memory.
+const FLOOD: &str = r"printf '\033[31mfatal\033[0m: no flat field\n'; seq -f 'frame %g' 3000; echo done";
+
+/// Runs `script` as the service `t/a` until it prints `done`. The journal is off, so that only `keys` decide where output goes.
+fn up(script: &str, keys: &str) -> Bed {
+    let mut bed = Bed::new();
+    bed.settings("journal = \"off\"\n");
+    bed.write("job.sh", &format!("{script}\nexec sleep 1000\n"));
+    let tree = format!(
+        "id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sh ${{dir}}/job.sh\"\nready.log = \"done\"\n{keys}\n"
+    );
+    let file = bed.write("tree.toml", &tree);
+    bed.run(&[file]);
+    bed.wait_until_up();
+    bed
+}
+
+fn objects(json: &str) -> Vec<Value> {
+    json.lines().map(|line| serde_json::from_str(line).expect("a line is JSON")).collect()
+}
+
+/// Returns the texts that `logs ARGS` finds, and its warnings.
+fn search(bed: &Bed, args: &[&str]) -> (Vec<String>, String) {
+    let output = bed.client(&[&["logs"], args].concat());
+    let warnings = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(output.status.success(), "{warnings}");
+    let lines = String::from_utf8_lossy(&output.stdout).into_owned();
+    let text =
+        |line: &str| line.split_once(':').and_then(|(_, rest)| Some(rest.split_once(' ')?.1.to_owned()));
+    (lines.lines().filter_map(text).collect(), warnings)
+}
+
+fn flood() -> Vec<String> {
+    let frames = (1..=3000).map(|n| format!("frame {n}"));
+    std::iter::once("fatal: no flat field".to_owned()).chain(frames).chain(["done".to_owned()]).collect()
+}
+
+#[test]
+fn a_search_returns_each_line_of_the_rotated_files_once() {
+    for stamp in ["none", "time", "both"] {
+        let keys = format!(
+            "output = {{ file = \"${{dir}}/a.log\", stamp = \"{stamp}\", max_size = \"16K\", keep = 50 }}"
+        );
+        let bed = up(FLOOD, &keys);
+        assert_eq!(search(&bed, &["--since", "1h", "a"]), (flood(), String::new()), "{stamp}");
+        assert!(bed.path().join("a.log.1").exists());
+        assert_eq!(search(&bed, &["--grep", "^fatal: no.*d$", "a"]).0, flood()[..1], "{stamp}");
+        assert_eq!(search(&bed, &["--grep", "31m|stdout|^20", "a"]).0, [""; 0], "{stamp}");
+        assert_eq!(search(&bed, &["--until", "1h", "a"]).0, [""; 0], "{stamp}");
+        assert_eq!(search(&bed, &["--tail", "2000", "a"]).0, flood()[1002..], "{stamp}");
+        check(&bed, &["logs", "--grep", "frame"], 0, &["showing the last 50 of 3000 matching lines"]);
+        bed.stop();
+    }
+}
+
+#[test]
+fn a_file_without_timestamps_is_searched_by_time() {
+    let script = format!("echo done; until [ -e go ]; do sleep 0.02; done; {FLOOD}");
+    let bed = up(&format!("cd \"$(dirname \"$0\")\"; {script}"), "output = { file = \"${dir}/a.log\" }");
+    let first = objects(&bed.ask(&["logs", "--json"]))[0]["at"].as_u64().expect("a time");
+    bed.wait("the clock to advance", |_| woodward::os::clock::wall() > first + 1);
+    bed.write("go", "");
+    bed.wait("the flood", |bed| bed.read("a.log").ends_with("3000\ndone\n"));
+    let between = woodward::record::format::rfc3339(first + 1);
+    assert_eq!(search(&bed, &["--since", &between, "a"]), (flood(), String::new()));
+    assert_eq!(search(&bed, &["--until", &between, "a"]).0, ["done"]);
+    bed.stop();
+}
+
+#[test]
+fn files_of_logrotate_are_searched_with_and_without_a_daemon() {
+    let mut bed = up("echo done", "output = { file = \"${dir}/a.log\", stamp = \"time\" }");
+    bed.write("a.log.1", "2020-01-03T00:00:00.000+00:00 third\n");
+    let oldest =
+        bed.write("a.log.2", "2020-01-01T00:00:00.000+00:00 first\n2020-01-02T02:00:00.000+02:00 second\n");
+    assert!(Command::new("gzip").arg(oldest).status().expect("gzip runs").success());
+    let range = ["--since", "2020-01-01T12:00:00Z", "--until", "2020-01-02T00:00:00Z", "a"];
+    assert_eq!(search(&bed, &range).0, ["second"]);
+    assert_eq!(search(&bed, &["-n", "9", "a"]).0, ["first", "second", "third", "done"]);
+    bed.write("a.log.3.gz", "damaged");
+    check(&bed, &["logs", "--grep", "first"], 0, &["t/a: first", "a.log.3.gz: gzip failed"]);
+    bed.ask(&["shutdown"]);
+    bed.wait_for_the_end();
+    check(&bed, &["logs", "--state", "state", "t/*"], 69, &["first", "third", "done"]);
+}
+
+#[test]
+fn the_last_lines_of_a_long_file_are_found() {
+    let bed = up("seq 100000; echo done", "output = { file = \"${dir}/a.log\" }");
+    let expected: Vec<String> =
+        (98_002..=100_000).map(|n| n.to_string()).chain(["done".to_owned()]).collect();
+    assert_eq!(search(&bed, &["-n", "2000", "a"]), (expected, String::new()));
+    bed.stop();
+}
+
+#[test]
+fn a_search_warns_about_output_that_is_no_longer_stored() {
+    let small_file = "output = { file = \"${dir}/a.log\", max_size = \"4K\", keep = 1 }";
+    for (keys, why) in [("", "in memory"), (small_file, "its log files begin")] {
+        let bed = up(FLOOD, keys);
+        let (lines, warnings) = search(&bed, &["--since", "1h", "--grep", "^frame 1$", "a"]);
+        assert!(
+            lines.is_empty() && warnings.contains("no longer stored") && warnings.contains(why),
+            "{warnings}"
+        );
+        bed.stop();
+    }
+    let bed = up("echo done", "");
+    assert_eq!(search(&bed, &["--since", "1h", "a"]), (vec!["done".to_owned()], String::new()));
+    bed.stop();
+}
+
+#[test]
+fn lines_keep_their_times_across_an_upgrade_and_get_no_wrong_time_after_a_crash() {
+    let bed = up("echo early; sleep 0.1; echo done", "");
+    let before = bed.ask(&["logs", "--json"]);
+    bed.ask(&["upgrade"]);
+    assert_eq!(bed.ask(&["logs", "--json"]), before);
+    kill_the_daemon(&bed);
+    assert_eq!(bed.ask(&["logs", "a"]), "--:--:-- early\n--:--:-- done\n");
+    bed.stop();
+}
+
+#[test]
+fn the_last_lines_of_a_crash_outlive_the_daemon() {
+    let first_run = "cd \"$(dirname \"$0\")\"; if mkdir ran; then echo disk is full; else seq 3000; fi 2>/dev/null; echo done";
+    let mut bed = up(first_run, "");
+    kill(bed.pid("t/a"), libc::SIGKILL);
+    bed.wait("the restart", |bed| bed.row("t/a")["restarts"] == 1 && bed.state("t/a") == "up");
+    check(&bed, &["why", "a"], 0, &["disk is full"]);
+    kill_the_daemon(&bed);
+    check(&bed, &["why", "a"], 0, &["disk is full"]);
+    bed.ask(&["shutdown"]);
+    bed.wait_for_the_end();
+    check(&bed, &["events", "--json", "--state", "state", "a"], 69, &["disk is full"]);
+}
+
+#[test]
+fn logs_and_events_take_patterns_several_paths_and_filters() {
+    let bed = Bed::up(TREE);
+    bed.wait("the lines", |bed| bed.ask(&["logs"]).lines().count() == 2);
+    let paths = |args: &[&str]| -> Vec<String> {
+        let found = objects(&bed.ask(&[args, &["--json"]].concat()));
+        found.iter().map(|object| object["path"].as_str().expect("a path").to_owned()).collect()
+    };
+    assert_eq!(paths(&["logs", "pair/*"]), ["t/pair/first"]);
+    assert_eq!(paths(&["logs", "w?b", "web", "first"]), ["t/web", "t/pair/first"]);
+    assert_eq!(paths(&["events", "--grep", "^started, pid", "web", "sec*"]), ["t/web", "t/pair/second"]);
+    assert_eq!(paths(&["events", "--grep", "^started, pid", "-n", "1"]), ["t/pair/second"]);
+    assert_eq!(paths(&["events", "--until", "1h"]), [""; 0]);
+    for command in ["logs", "events"] {
+        check(&bed, &[command, "x*"], 64, &["no path matches"]);
+        check(&bed, &[command, "--grep", "("], 64, &["cannot read --grep (: unclosed group"]);
+        check(&bed, &[command, "--since", "1m", "--until", "1h"], 64, &["--since is later than --until"]);
+    }
+    bed.stop();
+}
