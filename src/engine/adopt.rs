@@ -284,6 +284,7 @@ impl Engine {
             self.child[root].past = self.places[self.child[root].path].take_past();
             let mut left: Vec<Found> =
                 found.into_iter().filter_map(|found| self.expect(&name, found, &mut memory)).collect();
+            self.set_expected_trials();
             self.restore_tree(root, &mut memory);
             left.extend(memory.left().filter(|found| !matches!(found.fate, Fate::Ended(_))));
             left
@@ -306,7 +307,7 @@ impl Engine {
                 since: past.since,
                 exit: past.exit,
                 reason: past.reason,
-                tries: place.past().tries,
+                ..place.past()
             });
             self.places.stick(id, |s| (s.hold, s.stopped, s.parked) = (past.hold, past.stopped, past.parked));
             if let Some(Hold { until: Some(until) }) = past.hold {

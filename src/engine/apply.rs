@@ -11,8 +11,9 @@
 //! | … another key | restarts, with what a crash of it would drag along under the *new* plan |
 //! | … another key, temporary or held | goes on as it is; the next start is by the new plan |
 //! | … another key, pending | starts at once, its back-off at zero. With the same key it keeps its delay |
-//! | … another key, a one-shot that is done, or has failed for good | runs again |
-//! | … down, parked, stopped by a person | stays down, with the new specification |
+//! | … another key, a one-shot that is done, also a temporary one | runs again |
+//! | … another key, parked | starts; so does a parked supervisor with a change below it |
+//! | … down, or stopped by an operator | stays down, with the new specification |
 //! | … a person was to start it, nobody has, and that is planned no more | starts |
 //! | planned no more, or of another kind | stops and is forgotten, with what a person said of it |
 //! | new, or of another kind | starts |
@@ -23,6 +24,8 @@
 //!
 //! Windows, counters and delays stay. A supervisor that waits for readiness takes its part at once; else the part waits
 //! for its turn like a request. A part that has not come up is replaced by a later one.
+//!
+//! Everything that an apply starts is on trial: see [`crate::trial`].
 
 use crate::child::{ChildIx, ChildStatus, NOBODY, Want};
 use crate::difference::Difference;
@@ -36,6 +39,7 @@ use crate::place::FOREST;
 use crate::plan::{Item, SupervisorSpec};
 use crate::spec::{Restart, Worker};
 use crate::timers::Alarm;
+use crate::trial::Trial;
 use crate::{Engine, Reply};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -86,7 +90,13 @@ impl Engine {
         if let (Some(old), Some(new)) = (old.supervisor(), item.supervisor()) {
             self.replan(place, old, new);
         }
+        self.set_expected_trials();
+        let is_revived = self.is_revived_by(root, &item) && !self.is_held(root);
         self.respec(root, item);
+        if is_revived {
+            self.put_on_trial(place);
+            self.unpark(root);
+        }
         self.hand_down(root, &token);
     }
 
@@ -175,10 +185,7 @@ impl Engine {
         for &c in &changed {
             self.child[c].want = Want::Up;
             self.child[c].incident = self.cause;
-            if self.child[c].st == ChildStatus::Parked {
-                self.places.stick(self.child[c].path, |s| s.parked = None);
-                self.set(c, ChildStatus::Down);
-            }
+            self.lift_parking(c);
             self.fact(c, What::ByApply { what: ByApply::Restarted });
         }
         for &(x, because) in &along {
@@ -222,6 +229,17 @@ impl Engine {
         self.touch_children(n);
     }
 
+    /// Leaves a parked child down, with an empty restart window, so that it can be started.
+    fn lift_parking(&mut self, c: ChildIx) {
+        if self.child[c].st == ChildStatus::Parked {
+            self.places.stick(self.child[c].path, |s| s.parked = None);
+            self.child[c].extensions().window.clear();
+            self.forget_backoff(c);
+            self.disarm(c);
+            self.set(c, ChildStatus::Down);
+        }
+    }
+
     /// By dependencies: everything that goes or restarts is down.
     pub(crate) fn may_swap(&self, n: NodeIx) -> bool {
         let node = &self.nodes[n];
@@ -262,12 +280,8 @@ impl Engine {
         let old = std::mem::replace(&mut self.nodes[n].sup, part.sup.clone());
         let mut fresh = Vec::new();
         if !part.sup.is_pool() {
-            let known: HashMap<&str, bool> = old
-                .items
-                .iter()
-                .filter(|_| !old.is_pool())
-                .map(|i| (&*i.id, i.supervisor().is_some()))
-                .collect();
+            let known: HashMap<&str, &Item> =
+                old.items.iter().filter(|_| !old.is_pool()).map(|item| (&*item.id, &**item)).collect();
             for (at, item) in part.sup.items.iter().enumerate() {
                 if let Some(place) = self.places.below(self.nodes[n].path, &item.id) {
                     self.places[place].nth = at as u32;
@@ -285,7 +299,7 @@ impl Engine {
                         }
                         self.respec(c, item.clone());
                     }
-                    None if known.get(&*item.id) == Some(&item.supervisor().is_some()) => {}
+                    None if known.get(&*item.id).is_some_and(|old| self.stays_dropped(n, old, item)) => {}
                     None => fresh.push((at, item.clone())),
                 }
             }
@@ -301,12 +315,12 @@ impl Engine {
         }
         self.reorder(n);
         for &c in &again {
+            self.put_on_trial(self.child[c].path);
             self.make_wait(c);
         }
         rolled.retain(|&c| self.is_child_of(c, n));
-        let token = part.token.clone();
-        self.roll(n, rolled, &again, token);
-        self.go_by_new_plan(n, again, was_listed, part.token);
+        self.go_by_new_plan(n, &again, was_listed, part.token.clone());
+        self.roll(n, rolled, &again, part.token);
     }
 
     /// It waited for a person since it was planned, and shall do so no more.
@@ -333,7 +347,7 @@ impl Engine {
         self.list_children(n).into_iter().for_each(|c| self.touch(c));
     }
 
-    fn go_by_new_plan(&mut self, n: NodeIx, again: Vec<ChildIx>, was_listed: bool, token: ApplyToken) {
+    fn go_by_new_plan(&mut self, n: NodeIx, again: &[ChildIx], was_listed: bool, token: ApplyToken) {
         let all = self.list_children(n);
         for &c in &all {
             self.unlink_edges(c);
@@ -349,7 +363,7 @@ impl Engine {
             node.changed.clear();
             node.barred.clear();
             let old = node.op.take().unwrap_or_default();
-            let mut start: HashSet<ChildIx> = old.start.iter().chain(again).collect();
+            let mut start: HashSet<ChildIx> = old.start.iter().chain(again.iter().copied()).collect();
             start.extend(self.waiting_for_nobody(n, was_listed));
             let start = all.into_iter().rev().filter(|c| start.contains(c)).collect();
             self.nodes[n].op =
@@ -363,7 +377,9 @@ impl Engine {
     /// waited for may have gone, or the strategy changed.
     pub(crate) fn waiting_for_nobody(&self, n: NodeIx, was_listed: bool) -> Vec<ChildIx> {
         let mut with_another = HashSet::new();
-        for p in self.children(n).filter(|&c| was_listed && self.child[c].st.is_pending()) {
+        let holds_up =
+            |c: ChildIx| self.child[c].st.is_pending() || self.has_failed_trial(self.child[c].path);
+        for p in self.children(n).filter(|&c| was_listed && holds_up(c)) {
             with_another.extend(self.group_listed(n, p));
         }
         let waits = |c: &ChildIx| match self.child[*c].st {
@@ -413,10 +429,24 @@ impl Engine {
             self.respec(c, template.clone());
             self.want_key(c, wanted);
         }
-        for c in changed {
-            let generation = self.child[c].generation;
-            self.post(n, Msg::Renew(Box::new((c, generation, part.token.clone(), part.incident))));
+        // Instances that do not serve are replaced first, all at once.
+        let (serving, others): (Vec<ChildIx>, Vec<ChildIx>) =
+            changed.into_iter().partition(|&c| self.child[c].st == ChildStatus::Up { ready: true });
+        for &c in &others {
+            self.child[c].incident = self.cause;
+            self.child[c].want = Want::Up;
+            self.child[c].past.restarts += 1;
+            self.fact(c, What::ByApply { what: ByApply::Restarted });
+            self.lift_parking(c);
+            self.make_wait(c);
         }
+        if !others.is_empty() {
+            let stop = others.iter().copied().filter(|&c| self.child[c].st.is_live()).collect();
+            let start = others.iter().rev().copied().collect();
+            let token = Some(part.token.clone());
+            self.begin(n, Op { stop, start, token, incident: self.cause, ..Op::default() });
+        }
+        self.roll(n, serving, &others, part.token);
     }
 
     pub(crate) fn wanted_of_instance(&self, c: ChildIx, old: &Item, new: &Item, keys: &ApplyToken) -> Key {
@@ -425,25 +455,6 @@ impl Engine {
             Some(&(_, to)) => to,
             None if wanted == old.key => new.key,
             None => wanted,
-        }
-    }
-
-    /// The turn of one instance has come.
-    pub(crate) fn renew(&mut self, n: NodeIx, c: ChildIx, token: ApplyToken) {
-        let child = &self.child[c];
-        if child.key == child.wanted_key || !self.is_restarted_by_key(c, child.item.restart) {
-            return;
-        }
-        self.child[c].incident = self.cause;
-        self.fact(c, What::ByApply { what: ByApply::Restarted });
-        let live = self.child[c].st.is_live();
-        if !live {
-            self.make_wait(c);
-        }
-        self.child[c].past.restarts += 1;
-        self.restart_group_listed(n, c, &[c], true);
-        if let Some(op) = &mut self.nodes[n].op {
-            op.token = Some(token);
         }
     }
 
@@ -467,7 +478,15 @@ impl Engine {
     }
 
     fn want_key(&mut self, c: ChildIx, key: Key) {
-        self.child[c].wanted_key = key;
+        let child = &mut self.child[c];
+        child.wanted_key = key;
+        // A crash can start the new configuration before the apply gets to it, and that start is a trial too.
+        match child.past.trial {
+            Trial::AlreadyRun => {}
+            _ if child.key != key => child.past.trial = Trial::Next,
+            Trial::Next if child.st == (ChildStatus::Up { ready: true }) => child.past.trial = Trial::None,
+            _ => {}
+        }
         self.places.touch(self.child[c].path);
     }
 
@@ -496,7 +515,7 @@ impl Engine {
         }
     }
 
-    fn unplan(&mut self, place: PathId) {
+    pub(crate) fn unplan(&mut self, place: PathId) {
         for below in self.places.all_below(place) {
             self.unplan(below);
         }

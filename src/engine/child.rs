@@ -293,6 +293,7 @@ impl Engine {
         let child = &mut self.child[c];
         let node = &mut self.nodes[child.node];
         let before = (child.st.is_live(), child.is_live_significant(), child.is_unready());
+        child.past.trial = child.trial_at(self.now);
         child.st = st;
         if let ChildStatus::Up { ready: true } = st {
             child.was_ready = true;

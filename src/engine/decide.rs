@@ -44,6 +44,8 @@ impl Engine {
             self.fact(c, What::ReportChildTerminated { reason });
         }
         match verdict {
+            Verdict::Restart if self.is_unproven(c) => self.fail_trial(c),
+            Verdict::Stay if self.is_unproven(c) && !reason.is_normal() => self.fail_trial(c),
             Verdict::Restart => self.count_restart(n, c),
             Verdict::Park => self.park(c, None),
             Verdict::Stay => self.stays_down(n, c),
@@ -157,6 +159,15 @@ impl Engine {
     }
 
     fn exceeded(&mut self, n: NodeIx, c: ChildIx, own: Option<Limit>) {
+        if self.is_on_trial(c) {
+            self.fact(c, What::LimitExceeded { then: Exhausted::Park, own_limit: own.is_some() });
+            if own.is_none() {
+                // Otherwise the next crash of any sibling would end the supervisor because of this release.
+                self.nodes[n].window.clear();
+            }
+            self.fail_trial(c);
+            return;
+        }
         let then = own.as_ref().map_or(self.nodes[n].sup.exhausted, |limit| limit.exhausted);
         self.fact(c, What::LimitExceeded { then, own_limit: own.is_some() });
         match own {
@@ -298,6 +309,11 @@ impl Engine {
         self.fact(c, What::Parked { until });
         if let Some(until) = until {
             self.arm(c, until, Alarm::Unpark(c));
+        }
+        if self.is_on_trial(c) {
+            // A failed apply does not end the tree, even if the child is essential or significant.
+            self.wake(n);
+            return;
         }
         // What is essential is not away for a while: whoever runs the tree is to hear of it.
         let is_over = until.is_none() || self.child[c].worker().is_some();

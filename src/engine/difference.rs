@@ -8,7 +8,8 @@ use crate::event::{Apply, Gen, Key, PathId};
 use crate::forest;
 use crate::node::{NodeIx, Phase};
 use crate::plan::{Item, SupervisorSpec};
-use crate::spec::{Restart, Strategy, restart_groups};
+use crate::spec::{self, Restart, Strategy, restart_groups};
+use crate::view::State;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
@@ -97,11 +98,40 @@ impl Engine {
     }
 
     pub(crate) fn runs_another(&self, c: ChildIx, planned: &Item) -> bool {
-        let (Some(old), Some(new)) = (self.child[c].worker(), planned.worker()) else { return false };
+        let (Some(old), Some(new)) = (self.child[c].worker(), planned.worker()) else {
+            return self.is_revived_by(c, planned);
+        };
         let unready = matches!(self.child[c].st, ChildStatus::Starting | ChildStatus::Up { ready: false });
         self.child[c].key != planned.key
             || old.oneshot != new.oneshot
             || unready && old.ready.probe != new.ready.probe
+    }
+
+    /// Returns whether `c` is a parked supervisor and the new plan changes what runs below it.
+    pub(crate) fn is_revived_by(&self, c: ChildIx, planned: &Item) -> bool {
+        fn differs(old: &Item, new: &Item) -> bool {
+            match (old.supervisor(), new.supervisor()) {
+                (None, None) => old.key != new.key,
+                (Some(old), Some(new)) => {
+                    old.items.len() != new.items.len()
+                        || old.items.iter().zip(&new.items).any(|(a, b)| a.id != b.id || differs(a, b))
+                }
+                _ => true,
+            }
+        }
+        self.child[c].st == ChildStatus::Parked && differs(&self.child[c].item, planned)
+    }
+
+    /// Returns whether a planned child that its supervisor has dropped stays away. A changed one-shot runs again, and so does a
+    /// changed child that had failed.
+    pub(crate) fn stays_dropped(&self, n: NodeIx, old: &Item, new: &Item) -> bool {
+        let row = || self.places.below(self.nodes[n].path, &new.id).and_then(|place| self.row(place));
+        let has_failed = || row().is_some_and(|row| row.state == State::Parked);
+        match (old.worker(), new.worker()) {
+            (None, None) => true,
+            (Some(_), Some(worker)) => old.key == new.key || !(worker.oneshot || has_failed()),
+            _ => false,
+        }
     }
 
     /// Whether another key means a restart now.
@@ -117,10 +147,8 @@ impl Engine {
             ChildStatus::Stopping { .. } => child.want == Want::Up,
             ChildStatus::Down | ChildStatus::Waiting | ChildStatus::Parked => false,
         };
-        // A step that failed and is mended: others wait for it.
-        let has_failed = child.st == ChildStatus::Parked
-            && child.is_temporary()
-            && child.worker().is_some_and(|w| w.oneshot);
+        // The new plan may be the fix for what parked it.
+        let has_failed = child.st == ChildStatus::Parked;
         (has_failed || runs && restart != Restart::Temporary) && !self.is_held(c)
     }
 
@@ -173,8 +201,33 @@ impl Engine {
         let root = self.root_to_apply(path, apply)?;
         let item = forest::root_item(apply.tree.clone());
         let mut prospects = Vec::new();
-        self.foresee_child(root, &item, &Outlook::Stays, &Arc::new(apply.instances.clone()), &mut prospects);
+        let is_revived = self.is_revived_by(root, &item) && !self.is_held(root);
+        let what = if is_revived { Outlook::Starts } else { Outlook::Stays };
+        self.foresee_child(root, &item, &what, &Arc::new(apply.instances.clone()), &mut prospects);
         Ok(prospects)
+    }
+
+    /// Returns what adding this tree would do.
+    #[doc(hidden)]
+    pub fn foresee_addition(&self, tree: spec::Tree) -> Vec<Prospect> {
+        let root = forest::root_item(tree);
+        let (path, what) = (root.id.to_string(), Outlook::Starts);
+        let mut prospects = vec![Prospect { path, what, generation: Gen(0), key: None, in_turn: false }];
+        for item in root.supervisor().filter(|sup| !sup.is_pool()).into_iter().flat_map(|sup| &sup.items) {
+            self.foresee_new(&root.id, item, &mut prospects);
+        }
+        prospects
+    }
+
+    /// Returns what removing this tree would do.
+    #[doc(hidden)]
+    pub fn foresee_removal(&self, id: &str) -> Vec<Prospect> {
+        let mut prospects = Vec::new();
+        if let Some(root) = self.places.find(id).and_then(|place| self.places[place].child) {
+            let item = &self.child[root].item;
+            self.foresee_child(root, item, &Outlook::Stops, &ApplyToken::default(), &mut prospects);
+        }
+        prospects
     }
 
     fn foresee_child(
@@ -263,10 +316,8 @@ impl Engine {
                     prospects[at].in_turn = rolled.contains(&c);
                 }
                 None => {
-                    let alike = |old: &&Arc<Item>| {
-                        old.id == item.id && old.supervisor().is_some() == item.supervisor().is_some()
-                    };
-                    if was.is_pool() || !was.items.iter().any(|old| alike(&old)) {
+                    let stays_away = |old: &Arc<Item>| old.id == item.id && self.stays_dropped(n, old, item);
+                    if was.is_pool() || !was.items.iter().any(stays_away) {
                         self.foresee_new(&self.places.spell(above), item, prospects);
                     }
                 }

@@ -15,7 +15,7 @@
 //! | OTP's API | `request` |
 //! | what a person says of a path | `hold`, `place` |
 //! | trees | `forest` |
-//! | another plan for a tree | `apply`, `difference`, `roll` |
+//! | another plan for a tree | `apply`, `difference`, `roll`, `trial` |
 //! | saving and adopting | `adopt`, `restore` |
 
 use crate::child::{ChildIx, Children};
@@ -25,6 +25,7 @@ use crate::forest::{Tree, forest_node};
 use crate::node::{NodeIx, Nodes, Shared};
 use crate::place::Places;
 use crate::timers::{Alarm, TimerId, Timers};
+use crate::trial::Trial;
 use crate::{Effect, Time};
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasherDefault, Hasher};
@@ -46,6 +47,8 @@ pub struct Engine {
     pub(crate) effects: Vec<Effect>,
     /// Requests that several children answer together.
     pub(crate) shared: HashMap<ReqId, Shared>,
+    /// Trials of paths that the next plan brings.
+    pub(crate) expected_trials: Vec<(String, Trial)>,
     last_generation: u64,
     last_incident: u64,
     stale: u64,
@@ -65,6 +68,7 @@ impl Default for Engine {
             cause: Incident::default(),
             effects: Vec::new(),
             shared: HashMap::new(),
+            expected_trials: Vec::new(),
             last_generation: 0,
             last_incident: 0,
             stale: 0,

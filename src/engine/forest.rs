@@ -12,7 +12,7 @@ use crate::node::{FOREST_NODE, Node, Phase, WaitOf};
 use crate::place::FOREST;
 use crate::plan::{Item, SupervisorSpec};
 use crate::spec::{self, Exhausted, Order, Restart, Shutdown};
-use crate::{Engine, Reply};
+use crate::{Engine, Reply, Time};
 use std::sync::Arc;
 
 /// What is known of a tree besides its root.
@@ -51,6 +51,7 @@ impl Engine {
     pub(crate) fn add_tree(&mut self, id: ReqId, tree: spec::Tree) {
         match self.insert_tree(tree) {
             Some(c) => {
+                self.set_expected_trials();
                 self.wait_for(c, id, WaitOf::Start);
                 self.bring_up(c);
             }
@@ -94,6 +95,22 @@ impl Engine {
             }
             Some(_) | None => self.reply(id, Reply::Error(ErrorKind::Noproc)),
         }
+    }
+
+    /// Forgets a tree that has ended, with everything an operator has set on its paths. Returns `false` if it still runs.
+    #[doc(hidden)]
+    pub fn forget_tree(&mut self, now: Time, id: &str, effects: &mut Vec<Effect>) -> bool {
+        let Some(place) = self.places.below(FOREST, id) else { return true };
+        let Some(root) = self.places[place].child else { return true };
+        if self.child[root].st != ChildStatus::Down && self.child[root].st != ChildStatus::Done {
+            return false;
+        }
+        self.begin_turn(now, effects);
+        self.trees.retain(|tree| tree.root != root);
+        self.unplan(place);
+        self.drop_child(root);
+        self.end_turn(effects);
+        true
     }
 
     pub(crate) fn note_tree_end(&mut self, root: ChildIx, how: TreeEnd) {

@@ -37,6 +37,8 @@ mod stop;
 pub mod time;
 mod timers;
 pub mod trace;
+#[doc(hidden)]
+pub mod trial;
 pub mod view;
 
 pub use adopt::{Fate, Found, Saved};

@@ -13,7 +13,7 @@
 //!
 //! A new incarnation is a new record. Children added at run time, counters and messages of the old one vanish with it.
 
-use crate::apply::{ApplyToken, Part, Swap};
+use crate::apply::{Part, Swap};
 use crate::child::{ChildIx, ChildStatus, NOBODY};
 use crate::event::{Event, Gen, PathId, ReqId, Verb};
 use crate::fact::Incident;
@@ -62,8 +62,6 @@ pub(crate) enum Msg {
     Release,
     /// Another plan.
     Apply(Box<Part>),
-    /// Another plan for an instance of a pool; and whose part of it that is.
-    Renew(Box<(ChildIx, Gen, ApplyToken, Incident)>),
     Request(Box<Request>),
 }
 
@@ -320,7 +318,7 @@ impl Engine {
             Msg::End(..) | Msg::Sick(..) | Msg::Retry(_) | Msg::Go(..) => true,
             // What is not ready may never be, and the next plan may be what mends it.
             Msg::Apply(_) => true,
-            Msg::Release | Msg::Renew(_) => false,
+            Msg::Release => false,
             Msg::Request(request) => {
                 matches!(request.verb, Verb::StopSelf(_) | Verb::TerminateChild(_) | Verb::Stop { .. })
             }
@@ -365,13 +363,6 @@ impl Engine {
                 self.released(n);
             }
             Msg::Apply(part) => self.apply_part(n, *part),
-            Msg::Renew(renew) => {
-                let (c, generation, token, incident) = *renew;
-                if self.is_current(c, generation) {
-                    self.cause = incident;
-                    self.renew(n, c, token);
-                }
-            }
             Msg::Request(request) => {
                 self.cause = request.incident;
                 self.serve(n, *request);

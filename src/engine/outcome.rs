@@ -24,6 +24,11 @@ impl Engine {
     /// A start attempt goes out.
     pub(crate) fn start(&mut self, c: ChildIx) {
         self.disarm(c);
+        if self.begin_trial(c) {
+            self.child[c].key = self.child[c].wanted_key;
+            self.fact(c, What::Done);
+            return self.done(c, Reply::Ok, false);
+        }
         let generation = self.new_generation();
         self.generations.insert(generation, c);
         let child = &mut self.child[c];
@@ -248,6 +253,12 @@ impl Engine {
 
     fn start_failed_in_operation(&mut self, c: ChildIx) {
         let n = self.child[c].node;
+        if self.is_unproven(c) && !self.is_held(c) {
+            self.shorten(n, c);
+            self.set(c, ChildStatus::Down);
+            self.fail_trial(c);
+            return;
+        }
         if self.is_initial(c) && self.nodes[n].sup.initial_start == InitialStart::Fail {
             self.set(c, ChildStatus::Down);
             self.nodes[n].culprit = Some(c);

@@ -7,6 +7,7 @@
 use crate::child::ChildIx;
 use crate::event::{Exit, Gen, PathId, Reason};
 use crate::time::Time;
+use crate::trial::Trial;
 use crate::view::Hold;
 use std::collections::HashMap;
 use std::ops::{Index, IndexMut};
@@ -52,6 +53,8 @@ pub(crate) struct Past {
     pub tries: u32,
     /// Was started in this run of the tree.
     pub started: bool,
+    /// Whether an apply has started it recently, or is about to.
+    pub trial: Trial,
 }
 
 /// What sticks to a path, whatever happens above it.

@@ -7,18 +7,18 @@
 use crate::Engine;
 use crate::apply::ApplyToken;
 use crate::child::{ChildIx, ChildStatus, Want};
-use crate::event::Gen;
+use crate::event::{Gen, PathId};
 use crate::fact::{ByApply, Incident, What};
 use crate::node::NodeIx;
 use crate::plan::SupervisorSpec;
 use crate::spec::Strategy;
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 
 /// Instances that still run what the old plan said.
 #[derive(Debug)]
 pub(crate) struct Roll {
     left: VecDeque<(ChildIx, Gen)>,
-    /// Those that restart now: the one whose turn it is, and at first whoever did not serve.
+    /// Children that have to be ready before the next instance restarts.
     at: Vec<ChildIx>,
     /// Held until it is done or stands still.
     token: Option<ApplyToken>,
@@ -52,11 +52,36 @@ impl Engine {
             return;
         }
         let pool = |c: ChildIx| self.child[c].worker().map_or(0, |worker| worker.pool);
-        let at = again.iter().copied().filter(|&c| instances.iter().any(|&x| pool(x) == pool(c))).collect();
+        let pools: HashMap<u32, ChildIx> = instances.iter().map(|&c| (pool(c), c)).collect();
+        // An instance that serves is stopped only when its replacement could start: not while a migration runs, for example.
+        let needed: HashSet<PathId> =
+            pools.values().flat_map(|&c| self.relies_on(self.child[c].path)).collect();
+        let is_earlier_oneshot = |c: ChildIx| {
+            !self.nodes[n].by_dependencies()
+                && self.child[c].worker().is_some_and(|worker| worker.oneshot)
+                && pools.values().any(|&x| self.child[c].seq < self.child[x].seq)
+        };
+        let comes_first = |&c: &ChildIx| {
+            pools.contains_key(&pool(c)) || needed.contains(&self.child[c].path) || is_earlier_oneshot(c)
+        };
+        let at = again.iter().copied().filter(comes_first).collect();
         let left = instances.into_iter().map(|c| (c, self.child[c].generation)).collect();
         let roll = Roll { left, at, token: Some(token), incident: self.cause };
         self.nodes[n].roll = Some(Box::new(roll));
         self.wake(n);
+    }
+
+    /// Returns whether `c` has failed, or waits for something that is not on its way up.
+    fn is_stalled(&self, c: ChildIx) -> bool {
+        let is_down = |c: ChildIx| {
+            matches!(self.child[c].st, ChildStatus::Pending { .. } | ChildStatus::Parked | ChildStatus::Down)
+        };
+        let node = self.child[c].node;
+        let mut needed =
+            self.relies_on(self.child[c].path).into_iter().filter_map(|id| self.places[id].child);
+        is_down(c)
+            || self.child[c].st == ChildStatus::Waiting
+                && needed.any(|x| self.child[x].node == node && is_down(x))
     }
 
     /// The supervisor has nothing else to do: the next one, if the last is ready. Whether one restarts now.
@@ -76,9 +101,7 @@ impl Engine {
         };
         roll.at.retain(is_awaited);
         if !roll.at.is_empty() {
-            let fails =
-                |c: &ChildIx| matches!(self.child[*c].st, ChildStatus::Pending { .. } | ChildStatus::Parked);
-            if roll.at.iter().any(fails) {
+            if roll.at.iter().any(|&c| self.is_stalled(c)) {
                 roll.token = None;
             }
             self.nodes[n].roll = Some(roll);

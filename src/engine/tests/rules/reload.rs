@@ -284,14 +284,17 @@ fn what_a_person_stopped_or_holds_stays_so_with_the_new_specification() {
 }
 
 #[test]
-fn a_parked_child_stays_parked_with_the_new_specification() {
+fn a_parked_child_starts_only_if_it_has_changed() {
     check_apply(
         "supervisor t\n worker t/a limit=0,10,park\n worker t/b",
-        &[("new", "supervisor t\n worker t/a key=1 limit=0,10,park\n worker t/b")],
+        &[
+            ("same", "supervisor t\n worker t/a limit=0,10,park\n worker t/b"),
+            ("new", "supervisor t\n worker t/a key=1 limit=0,10,park\n worker t/b"),
+        ],
         "boot => open t, start a, start b, ready t, reply ok
          a exit 1 => limit a, parked a
-         apply of new => reply ok
-         a: start => start a
+         apply of same => reply ok
+         apply of new => start a
          a started => reply ok",
     );
 }
@@ -633,10 +636,8 @@ fn a_pool_goes_on_with_the_old_plan_while_the_new_one_does_not_come_up() {
          b ready => start z, ready t, reply ok
          apply of bad => ask a 5000
          a exit 0 => start a
-         a failed => restart a 1, start a, reply ok
-         a started =>
-         apply of good => ask a 5000
-         a exit 0 => start a
+         a failed => parked a, reply ok
+         apply of good => start a
          a ready => ask b 5000
          b exit 0 => start b
          b ready => reply ok",
@@ -684,4 +685,70 @@ fn what_a_person_is_to_start_stays_down_until_then() {
          apply of auto => open s, start s/x, ready s, reply ok",
     );
     assert!(!stage.engine.rows().iter().any(|row| row.manual));
+}
+
+// ---------------------------------------------------------------------- a failed apply
+
+#[test]
+fn a_start_that_fails_after_an_apply_is_parked_even_if_it_is_essential() {
+    let tree = "supervisor t intensity=0\n worker t/a essential\n worker t/b";
+    check_apply(
+        tree,
+        &[("bad", &tree.replace("essential", "essential key=1")), ("old", tree)],
+        "boot => open t, start a, start b, ready t, reply ok
+         apply of bad => ask a 5000
+         a exit 0 => start a
+         a failed => parked a, reply ok
+         apply of old => start a, reply ok",
+    );
+}
+
+#[test]
+fn a_trial_ends_when_the_service_has_been_ready_for_ten_seconds() {
+    let tree = "supervisor t intensity=1 period=100\n worker t/a\n worker t/b";
+    let applied = "boot => open t, start a, start b, ready t, reply ok
+         apply of new => ask a 5000
+         a exit 0 => start a
+         a started => reply ok";
+    for rest in [
+        "at 500 =>\n a exit 1 => parked a",
+        "at 5000 =>\n a exit 1 => restart a 1, start a\n a exit 1 => limit a, parked a\n b exit 1 => restart b 1, start b",
+        "at 20000 =>\n a exit 1 => restart a 1, start a\n a exit 1 => limit a, ask b 5000",
+    ] {
+        check_apply(tree, &[("new", &tree.replace("t/a", "t/a key=1"))], &format!("{applied}\n{rest}"));
+    }
+}
+
+#[test]
+fn a_pool_is_not_stopped_while_the_one_shot_it_needs_runs_or_has_failed() {
+    let tree = "supervisor t order=dependencies
+         worker t/m oneshot restart=temporary key=1
+         worker t/a pool=1 after=m key=1
+         worker t/b pool=1 after=m key=1";
+    check_apply(
+        tree,
+        &[("new", &tree.replace("key=1", "key=2"))],
+        "boot => open t, start m
+         m started =>
+         m exit 0 => start b, start a
+         a started =>
+         b started => ready t, reply ok
+         apply of new => start m
+         m started =>
+         m exit 1 => parked m, reply ok",
+    );
+}
+
+#[test]
+fn a_parked_supervisor_starts_when_something_below_it_has_changed() {
+    let tree = "supervisor t\n supervisor t/s intensity=0 exhausted=park\n worker t/s/a";
+    check_apply(
+        tree,
+        &[("same", tree), ("new", &format!("{tree} key=1"))],
+        "boot => open t, open s, start s/a, ready s, ready t, reply ok
+         s/a exit 1 => limit s/a, close s, parked s
+         apply of same => reply ok
+         apply of new => open s, start s/a
+         s/a started => ready s, reply ok",
+    );
 }

@@ -1,0 +1,136 @@
+//! Children that an apply starts are on trial: their failure parks them and never ends their supervisor.
+//!
+//! OTP has no equivalent. A restart cannot repair a bad release, and escalating the failure would stop the services that the
+//! release did not touch. Outside a trial every decision is OTP's.
+//!
+//! ```text
+//!  apply ─► Next ─► Starting ─► Probation ─► None
+//!             start      ready        ready for 10 s
+//! ```
+
+use crate::Engine;
+use crate::child::{Child, ChildIx, ChildStatus};
+use crate::event::PathId;
+use crate::time::Time;
+use std::time::Duration;
+
+/// A service without a readiness condition has failed to start if it exits within this time.
+pub const MIN_UPTIME: Duration = Duration::from_secs(1);
+/// The trial is over when one process has been ready for this long.
+const PROBATION: Duration = Duration::from_secs(10);
+
+/// How far a child is in its trial.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Trial {
+    /// It is not on trial.
+    #[default]
+    None,
+    /// Its next start begins a trial.
+    Next,
+    /// It has not come up yet. A failure parks it at once and is not counted.
+    Starting,
+    /// It came up recently. It is restarted as usual, but it is parked where its supervisor would give up.
+    Probation,
+    /// A one-shot that the embedder has already run for this apply. Its next start succeeds without a process.
+    AlreadyRun,
+}
+
+impl Child {
+    /// Returns its trial, taking into account how long the current process has been ready.
+    pub(crate) fn trial_at(&self, now: Time) -> Trial {
+        let trial = self.past.trial;
+        if !matches!(trial, Trial::Starting | Trial::Probation) {
+            return trial;
+        }
+        let ready_for = now.since(self.past.since);
+        let was_checked = self.worker().is_some_and(|w| w.ready.probe || !w.ready.settle.is_zero());
+        match self.st {
+            ChildStatus::Done => Trial::None,
+            ChildStatus::Up { ready: true } if ready_for >= PROBATION => Trial::None,
+            ChildStatus::Up { ready: true } if was_checked || ready_for >= MIN_UPTIME => Trial::Probation,
+            _ => trial,
+        }
+    }
+}
+
+impl Engine {
+    /// Returns the trial of a path. It has to be saved together with [`Engine::saved`].
+    #[doc(hidden)]
+    pub fn trial(&self, id: PathId) -> Trial {
+        match self.places[id].child {
+            Some(c) => self.child[c].past.trial,
+            None => self.places[id].past().trial,
+        }
+    }
+
+    /// Returns whether a path is parked because it failed its trial.
+    #[doc(hidden)]
+    pub fn has_failed_trial(&self, id: PathId) -> bool {
+        self.places[id].child.is_some_and(|c| self.child[c].st == ChildStatus::Parked && self.is_on_trial(c))
+    }
+
+    /// Sets the trials of these paths as soon as the next `Apply`, `AddTree` or `adopt` has made the paths known.
+    #[doc(hidden)]
+    pub fn expect_trials(&mut self, trials: Vec<(String, Trial)>) {
+        self.expected_trials = trials;
+    }
+
+    /// Sets those of the expected trials whose paths are known by now.
+    pub(crate) fn set_expected_trials(&mut self) {
+        for (path, trial) in std::mem::take(&mut self.expected_trials) {
+            match self.places.find(&path) {
+                Some(id) => self.set_trial(id, trial),
+                None => self.expected_trials.push((path, trial)),
+            }
+        }
+    }
+
+    pub(crate) fn set_trial(&mut self, id: PathId, trial: Trial) {
+        match self.places[id].child {
+            Some(c) => self.child[c].past.trial = trial,
+            None => {
+                let mut past = self.places[id].past();
+                past.trial = trial;
+                self.places[id].remember(past);
+            }
+        }
+        self.places.touch(id);
+    }
+
+    /// Makes the next start of a path, and of everything below it, a trial.
+    pub(crate) fn put_on_trial(&mut self, id: PathId) {
+        if self.trial(id) != Trial::AlreadyRun {
+            self.set_trial(id, Trial::Next);
+        }
+        for below in self.places.all_below(id) {
+            self.put_on_trial(below);
+        }
+    }
+
+    /// Advances the trial of a child that is about to start. Returns whether the start is to be skipped.
+    pub(crate) fn begin_trial(&mut self, c: ChildIx) -> bool {
+        let child = &mut self.child[c];
+        let skip = child.past.trial == Trial::AlreadyRun && child.worker().is_some_and(|w| w.oneshot);
+        child.past.trial = match child.past.trial {
+            _ if skip || child.is_supervisor() => Trial::None,
+            Trial::Next | Trial::AlreadyRun => Trial::Starting,
+            trial => trial,
+        };
+        skip
+    }
+
+    pub(crate) fn is_on_trial(&self, c: ChildIx) -> bool {
+        matches!(self.child[c].trial_at(self.now), Trial::Starting | Trial::Probation)
+    }
+
+    /// Returns whether a child has not come up since an apply started it.
+    pub(crate) fn is_unproven(&self, c: ChildIx) -> bool {
+        self.child[c].past.trial == Trial::Starting
+    }
+
+    /// Parks a child that failed its trial. It is retried only if its own `limit` has a `retry_after`.
+    pub(crate) fn fail_trial(&mut self, c: ChildIx) {
+        let retry_after = self.child[c].worker().and_then(|w| w.limit.as_ref()?.retry_after);
+        self.park(c, retry_after.map(|after| self.now + after));
+    }
+}
