@@ -1,7 +1,8 @@
 //! `woodward apply`: the difference between what runs and a tree file, shown, then done.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use hyper::Method;
 
@@ -10,101 +11,154 @@ use super::last;
 use super::run::id_of;
 use super::style::{Style, WIDTH};
 use super::target::{Target, misread};
+use super::wait::{self, Timeout, Wait};
 use crate::control::client::{Client, Endpoint, encode};
 use crate::control::message::Step;
-use crate::daemon::trees::{absolute, variable};
+use crate::control::waiting::describe;
+use crate::daemon::trees::{absolute, through_links, variable};
 use crate::os::clock;
 use crate::plan::diff::Effect;
 use crate::report::{self, Code, Failure};
 use crate::runtime::apply::{Forecast, PathForecast, What};
+use crate::runtime::apply_first;
 use crate::runtime::values::ChangedValue;
+use crate::runtime::view::{Kind, Row, State};
 
-/// Makes a running tree what its file says now, and no more
+/// The summary names at most this many services that are not up.
+const MAX_NAMED: usize = 3;
+
+/// Apply an edited or new tree file, restarting only what changed
 ///
 /// The daemon reads the file, with the environment it was started with and the
-/// variables given so far. A broken file changes nothing. SIGHUP to `woodward
-/// run` does the same for all trees.
+/// variables given so far. An invalid file changes nothing. A service that fails
+/// to start is parked, and the rest of the tree keeps running.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Tree file [default: those that run, from where they were read last]
+    /// Tree file [default: the files of all running trees]
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
-    /// Go back to what ran before the last apply
+    /// Restore the configuration from before the last apply
     #[arg(long, conflicts_with_all = ["file", "vars"])]
     undo: bool,
-    /// Say what would be done, and do nothing
+    /// Undo the apply if a service fails to start or the timeout expires
+    #[arg(long, conflicts_with_all = ["undo", "no_wait"])]
+    rollback: bool,
+    /// Stop this tree and take it out of its daemon
+    #[arg(long, value_name = "TREE", conflicts_with_all = ["file", "vars", "undo", "rollback"])]
+    remove: Option<String>,
+    /// Show what would change, and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Give a variable of the tree another value
+    /// Set a variable of the tree
     #[arg(long = "var", value_name = "NAME=VALUE", value_parser = variable)]
     vars: Vec<(String, String)>,
-    /// Do not wait until it is done
+    /// Do not wait for services to stop and start
     #[arg(long)]
     no_wait: bool,
-    /// What follows, then what happens, one object a line
+    #[command(flatten)]
+    timeout: Timeout,
+    /// Print the forecast, events and outcome as JSON lines
     #[arg(long)]
     json: bool,
     #[command(flatten)]
     target: Target,
 }
 
-/// Does it.
+/// Runs the command.
 pub fn run(args: Args) -> ExitCode {
     report::end(apply(&args))
 }
 
 fn apply(args: &Args) -> Result<Code, Failure> {
+    // With `--rollback` the daemon watches the time, once for the apply and once for the rollback. This is only a backstop.
+    let backstop = |timeout: Duration| timeout.saturating_mul(2).saturating_add(Duration::from_secs(10));
+    let timeout = args.timeout.timeout.map(|timeout| if args.rollback { backstop(timeout) } else { timeout });
+    let wait = Wait::start("apply", &Timeout { timeout });
     let client = args.target.client()?;
     let uri = uri(args, args.dry_run);
-    // With several trees each block says whose it is.
+    // With several trees, each forecast is headed by the name of its tree.
     let several = args.file.is_none()
         && client.endpoints().iter().map(|endpoint| endpoint.daemon.trees.len()).sum::<usize>() > 1;
-    let told = Told { json: args.json, wait: !args.no_wait, several };
-    follow(&client, endpoints(&client, args)?, &uri, &told)
+    let output = Output { json: args.json, wait: !args.no_wait, several };
+    follow(&client, endpoints(&client, args)?, &uri, &output, &wait)
 }
 
-/// How an apply is told.
-pub(super) struct Told {
+/// How an apply is reported.
+pub(super) struct Output {
     pub json: bool,
     pub wait: bool,
     pub several: bool,
 }
 
-/// Asks these daemons, and tells what follows from it and what happens.
+/// Sends the request to these daemons, and prints each forecast, the events and the outcome.
 pub(super) fn follow(
     client: &Client,
     endpoints: Vec<&Endpoint>,
     uri: &str,
-    how: &Told,
+    output: &Output,
+    wait: &Wait,
 ) -> Result<Code, Failure> {
     let mut worst = Code::Done;
     for endpoint in endpoints {
         let style = Style::here();
         let mut printer: Option<ProgressPrinter> = None;
-        let told = client.stream(&Method::POST, vec![(endpoint, uri.to_owned())], |text| {
-            let step: Step = serde_json::from_str(text).map_err(|error| misread(&error))?;
-            if how.json {
-                report::print(&format!("{text}\n"));
-            }
-            let told = match &step {
+        let mut forecasts: Vec<Forecast> = Vec::new();
+        let mut running: Vec<(String, bool)> = Vec::new();
+        let mut is_rolling_back = false;
+        wait.for_text("the daemon to read the tree files and run `before_apply`, after any earlier apply");
+        let streamed = client.stream(&Method::POST, vec![(endpoint, uri.to_owned())], |json| {
+            let step: Step = serde_json::from_str(json).map_err(|error| misread(&error))?;
+            let text = match step {
                 Step::Forecast(forecast) => {
-                    let whose = if how.several { format!("{}:\n", forecast.tree) } else { String::new() };
-                    style.text(&(whose + &groups(forecast)))
+                    let mut text = printer.as_mut().map(ProgressPrinter::close).unwrap_or_default();
+                    if forecasts.iter().any(|earlier| earlier.tree == forecast.tree) && !is_rolling_back {
+                        is_rolling_back = true;
+                        text.push_str("the apply failed; rolling back\n");
+                    }
+                    if output.several {
+                        text.push_str(&format!("{}:\n", forecast.tree));
+                    }
+                    text.push_str(&groups(&forecast));
+                    forecasts.push(forecast);
+                    wait.for_paths(&endpoint.socket, forecasts.iter().map(|one| one.tree.clone()).collect());
+                    style.text(&text)
+                }
+                Step::Fact(fact) if fact.flag(apply_first::KEY) => {
+                    wait.for_text(format!("{} to finish", fact.path));
+                    style.text(&format!("{}  {}\n", fact.path, fact.text))
                 }
                 step => {
                     let path = endpoint.daemon.trees.first().map(String::as_str).unwrap_or_default();
-                    let printer =
-                        printer.get_or_insert_with(|| ProgressPrinter::new("apply", path, how.wait, style));
-                    printer.step(step, clock::wall())
+                    let printer = printer
+                        .get_or_insert_with(|| ProgressPrinter::new("apply", path, output.wait, style));
+                    let text = printer.step(&step, clock::wall());
+                    match step {
+                        Step::Outcome { path, row: Some(row), problem, .. }
+                            if output.wait && row.state == State::Up =>
+                        {
+                            // A running root does not mean that its services are up, so the summary is made below.
+                            let text =
+                                text.strip_suffix(&format!("{path} is up\n")).unwrap_or(&text).to_owned();
+                            running.push((path, problem.is_none()));
+                            text
+                        }
+                        _ => text,
+                    }
                 }
             };
-            if !how.json {
-                report::print(&told);
-            }
+            wait::print(&if output.json { format!("{json}\n") } else { text });
             Ok(())
         });
-        // What one daemon refuses is no matter of the others.
-        let ended = match told {
+        for (tree, succeeded) in running.iter().filter(|_| !output.json) {
+            let forecast = forecasts.iter().rfind(|forecast| *succeeded && forecast.tree == *tree);
+            wait::print(&style.text(&remarks(client, endpoint, tree, forecast)));
+        }
+        // A failure in one daemon does not keep the others from being asked.
+        let ended = match streamed {
+            Ok(()) if printer.is_none() && !uri.contains("dry_run=true") => {
+                let error = "cannot tell how apply ended: the daemon went away";
+                Err(Failure::new(Code::TryAgain, error).hint("woodward status"))
+            }
             Ok(()) => printer.map_or(Ok(()), ProgressPrinter::end),
             Err(problem) => Err(problem.into()),
         };
@@ -116,32 +170,80 @@ pub(super) fn follow(
     Ok(worst)
 }
 
+/// Returns the last lines for a running tree: which changes are not in effect yet, and which services are not up.
+fn remarks(client: &Client, endpoint: &Endpoint, tree: &str, forecast: Option<&Forecast>) -> String {
+    let Ok(rows) = client.get::<Vec<Row>>(endpoint, &format!("/v1/status/{}", encode(tree))) else {
+        return String::new();
+    };
+    let pending = forecast.into_iter().flat_map(|forecast| &forecast.paths).filter_map(pending_change);
+    let down: Vec<&Row> =
+        rows.iter().filter(|row| row.kind != Kind::Supervisor && !row.is_as_planned()).collect();
+    let named: Vec<String> = down.iter().take(MAX_NAMED).map(|row| describe(row)).collect();
+    let summary = match down.len() {
+        0 => format!("{tree} is up\n"),
+        1..=MAX_NAMED => format!("{tree} runs, but {}\n", named.join("; ")),
+        all => format!("{tree} runs, but {}; {} more are not up\n", named.join("; "), all - MAX_NAMED),
+    };
+    pending.chain([summary]).collect()
+}
+
+/// Says what is needed for a change that the running process does not have yet.
+fn pending_change(path: &PathForecast) -> Option<String> {
+    let pending = path.changed.iter().filter(|changed| changed.change.effect != Effect::Now);
+    let keys: Vec<&str> = pending.map(|changed| changed.change.key.as_str()).collect();
+    (path.what == What::Stay && path.generation != 0 && !keys.is_empty())
+        .then(|| format!("not in effect until woodward restart {}: {}\n", path.path, keys.join(", ")))
+}
+
 /// Whose tree it is; without a file, all.
 fn endpoints<'c>(client: &'c Client, args: &Args) -> Result<Vec<&'c Endpoint>, Failure> {
     let all: Vec<&Endpoint> = client.endpoints().iter().collect();
     if args.undo && all.len() > 1 {
         return to_undo(client, args, all);
     }
+    if let Some(tree) = &args.remove {
+        let owner = all.iter().find(|endpoint| endpoint.daemon.trees.contains(tree));
+        return Ok(owner.or(all.first()).copied().into_iter().collect());
+    }
     let Some(file) = args.file.as_ref().filter(|_| all.len() > 1) else { return Ok(all) };
     if let Some(id) = id_of(file) {
         if let Some(endpoint) = all.iter().find(|endpoint| endpoint.daemon.trees.contains(&id)) {
             return Ok(vec![endpoint]);
         }
-        let running: Vec<&str> = all.iter().flat_map(|one| &one.daemon.trees).map(String::as_str).collect();
-        let message = format!("cannot apply {}: no tree {id} runs here", file.display());
-        let hint = format!("woodward run {} starts it; here run: {}", file.display(), running.join(", "));
-        return Err(Failure::usage(message).hint(hint));
+        return Err(which_daemon(file, &id, &all));
     }
     // Its id does not stand there as it is, or the file is broken: a daemon reads it with the variables it was given.
     let mut refused = None;
-    for endpoint in all {
-        match client.stream(&Method::POST, vec![(endpoint, uri(args, true))], |_| Ok(())) {
-            Ok(()) => return Ok(vec![endpoint]),
+    let mut id = None;
+    for &endpoint in &all {
+        let read = client.stream(&Method::POST, vec![(endpoint, uri(args, true))], |json| {
+            if let Ok(Step::Forecast(forecast)) = serde_json::from_str(json) {
+                id = Some(forecast.tree);
+            }
+            Ok(())
+        });
+        match read {
+            Ok(()) if id.as_ref().is_some_and(|id| endpoint.daemon.trees.contains(id)) => {
+                return Ok(vec![endpoint]);
+            }
+            Ok(()) => {}
             Err(problem) if problem.code == Code::Usage.number() => refused = refused.or(Some(problem)),
             Err(problem) => return Err(problem.into()),
         }
     }
-    Err(refused.map_or_else(last::absent, Failure::from))
+    Err(id
+        .map_or_else(|| refused.map_or_else(last::absent, Failure::from), |id| which_daemon(file, &id, &all)))
+}
+
+/// The error for a new tree when there are several daemons that could take it.
+fn which_daemon(file: &Path, id: &str, all: &[&Endpoint]) -> Failure {
+    let sockets: Vec<String> = all.iter().map(|endpoint| endpoint.socket.display().to_string()).collect();
+    let file = file.display();
+    Failure::usage(format!("cannot apply {file}: no tree {id} runs here, and several daemons could take it"))
+        .hint(format!(
+            "start it with woodward run {file}, or choose a daemon with --socket: {}",
+            sockets.join(", ")
+        ))
 }
 
 /// Those to which something was applied; if that is none, why the first refuses.
@@ -166,8 +268,15 @@ fn uri(args: &Args, dry_run: bool) -> String {
     if args.undo {
         uri.push_str("&undo=true");
     }
+    if args.rollback {
+        uri.push_str("&rollback=true");
+        uri.extend(args.timeout.timeout.map(|timeout| format!("&timeout={}ms", timeout.as_millis())));
+    }
+    if let Some(tree) = &args.remove {
+        uri.push_str(&format!("&remove={}", encode(tree)));
+    }
     if let Some(file) = &args.file {
-        uri.push_str(&format!("&file={}", encode(&absolute(file).to_string_lossy())));
+        uri.push_str(&format!("&file={}", encode(&absolute(&through_links(file)).to_string_lossy())));
     }
     for (name, value) in &args.vars {
         uri.push_str(&format!("&var.{}={}", encode(name), encode(value)));

@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::command;
 use crate::control::places::{Host, Places};
 use crate::control::{BindError, bind::look};
-use crate::daemon::trees::{Trees, absolute, plans, refused};
+use crate::daemon::trees::{Trees, absolute, plans, refused, through_links};
 #[cfg(feature = "full")]
 use crate::daemon::trees::{unread, variable};
 use crate::diagnostic::{encoding, source::is_toml};
@@ -265,7 +265,7 @@ fn daemon(args: &Args, places: &Places, notified: bool) -> Result<Vec<CString>, 
         line.extend(["--at".into(), at.into()]);
     }
     line.push("--".into());
-    line.extend(args.trees.files.iter().map(|file| file.clone().into_os_string()));
+    line.extend(args.trees.files.iter().map(|file| through_links(file).into_os_string()));
     let word = |word: OsString| CString::new(word.into_vec()).map_err(|e| failed(e.to_string()));
     line.into_iter().map(word).collect()
 }

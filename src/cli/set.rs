@@ -2,9 +2,10 @@
 
 use std::process::ExitCode;
 
-use super::apply::{Told, follow};
+use super::apply::{Output, follow};
 use super::cluster::not_here;
 use super::target::Target;
+use super::wait::{Timeout, Wait};
 use crate::control::client::encode;
 use crate::daemon::trees::variable;
 use crate::report::{self, Code, Failure};
@@ -35,6 +36,8 @@ pub struct Args {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
+    timeout: Timeout,
+    #[command(flatten)]
     target: Target,
 }
 
@@ -44,6 +47,7 @@ pub fn run(args: Args) -> ExitCode {
 }
 
 fn set(args: &Args) -> Result<Code, Failure> {
+    let wait = Wait::start(&format!("set {}", args.path), &args.timeout);
     let client = args.target.client()?;
     let located = client.locate_to_change(&args.path);
     let (endpoint, path) = located.map_err(|problem| not_here(&client, &args.path, problem))?;
@@ -54,5 +58,5 @@ fn set(args: &Args) -> Result<Code, Failure> {
     if let Some(text) = &args.message {
         uri.push_str(&format!("&text={}", encode(text)));
     }
-    follow(&client, vec![endpoint], &uri, &Told { json: args.json, wait: true, several: false })
+    follow(&client, vec![endpoint], &uri, &Output { json: args.json, wait: true, several: false }, &wait)
 }

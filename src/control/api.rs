@@ -112,6 +112,23 @@ pub trait DaemonApi: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<Vec<Reload>, Refused>> + Send {
         std::future::ready(Err(Refused::Closed))
     }
+    /// Stops a tree and takes it out of the daemon.
+    fn remove_tree(
+        &self,
+        _tree: String,
+        _dry: bool,
+        _who: Who,
+    ) -> impl Future<Output = Result<Vec<Reload>, Refused>> + Send {
+        std::future::ready(Err(Refused::Closed))
+    }
+    /// Undoes the last apply, provided that it changed one of these trees.
+    fn roll_back(
+        &self,
+        _trees: Vec<String>,
+        _who: Who,
+    ) -> impl Future<Output = Result<Vec<Reload>, Refused>> + Send {
+        std::future::ready(Err(Refused::Closed))
+    }
     /// What persons have set for a child while it ran, each key with what the files say.
     fn set_values(&self, _path: &str) -> Vec<(String, Option<String>)> {
         Vec::new()
@@ -245,6 +262,14 @@ impl DaemonApi for Handle {
 
     async fn change(&self, wanted: Wanted, dry: bool, who: Who) -> Result<Vec<Reload>, Refused> {
         self.change(wanted, dry, who).await
+    }
+
+    async fn remove_tree(&self, tree: String, dry: bool, who: Who) -> Result<Vec<Reload>, Refused> {
+        Ok(vec![self.remove_tree(tree, dry, who).await?])
+    }
+
+    async fn roll_back(&self, trees: Vec<String>, who: Who) -> Result<Vec<Reload>, Refused> {
+        self.roll_back(&trees, who).await
     }
 
     fn set_values(&self, path: &str) -> Vec<(String, Option<String>)> {

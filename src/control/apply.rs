@@ -1,15 +1,19 @@
-//! `POST /v1/apply?file=&var.NAME=&undo=&dry_run=&no_wait=`: another plan for a tree that runs. First what follows from it,
-//! path by path; unless that was all that was asked, then its facts as they happen, and how each tree is in the end.
+//! `POST /v1/apply` and `POST /v1/set`. The response is a forecast for each tree, then its events, then its outcome.
+//!
+//! The work goes on when the client disconnects, and so does a rollback.
 
-use std::collections::HashSet;
+mod outcome;
+
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{self, ConnectInfo};
 use axum::response::Response;
 use hyper::body::Bytes;
-use tokio::sync::broadcast::error::RecvError;
-use tokio::sync::mpsc::Sender;
+use tokio::sync::broadcast::{Receiver, error::RecvError};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep_until};
 use woodward_engine::Reply;
 use woodward_engine::effect::ErrorKind;
 
@@ -18,30 +22,56 @@ use super::follow;
 use super::message::{Problem, Step};
 use super::params::Params;
 use super::server::{Peer, ServerState, one};
-use crate::record::format::is_within;
-use crate::runtime::apply::{Forecast, Refused, Reload, Wanted, What};
+use crate::diagnostic::quantities::duration;
+use crate::record::Line;
+use crate::record::fact::FactLine;
+use crate::record::format::{is_within, span};
+use crate::record::kinds::FactKind;
+use crate::runtime::apply::{Forecast, Refused, Reload, Wanted};
 use crate::runtime::set::Set;
-use crate::runtime::view::{Row, State};
+use crate::runtime::{Who, apply_first};
+use outcome::{Expected, Progress};
 
-/// Between two looks at those that are still on their way.
-const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// How often the state of the services is checked.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How many lines of output a failed start is reported with.
+const LAST_LINES: usize = 10;
 
-/// Applies.
+/// What the client asks for.
+enum Request {
+    Change(Wanted),
+    Remove(String),
+}
+
+/// `POST /v1/apply?file=&var.NAME=&undo=&remove=&rollback=&timeout=&dry_run=&no_wait=`.
 pub(super) async fn apply<H: DaemonApi>(
     extract::State(server): extract::State<ServerState<H>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     mut params: Params,
 ) -> Result<Response, Problem> {
-    let daemon = server.daemon;
     let file = params.parsed("file", "an absolute path", |text| {
         Some(PathBuf::from(text)).filter(|file| file.is_absolute())
     })?;
     let vars = params.all_below("var");
-    let wanted = if params.flag("undo")? { Wanted::Before } else { Wanted::File(file, vars) };
-    carry_out(daemon, wanted, peer, params).await
+    let rollback = params.flag("rollback")?;
+    let request = match (params.flag("undo")?, params.take("remove")) {
+        (false, None) => Request::Change(Wanted::File(file, vars)),
+        (true, None) if !rollback => Request::Change(Wanted::Before),
+        (false, Some(tree)) if !rollback && file.is_none() => {
+            check_removal(&server.daemon, &tree)?;
+            Request::Remove(tree)
+        }
+        _ => {
+            return Err(Problem::new(
+                64,
+                "cannot apply: `undo` and `remove` exclude each other, `file` and `rollback`",
+            ));
+        }
+    };
+    respond(server.daemon, request, rollback, peer, params).await
 }
 
-/// `POST /v1/set?path=&set.KEY=VALUE&save=`: other limits for a service that runs.
+/// `POST /v1/set?path=&set.KEY=VALUE&save=`: changes the limits of a running service.
 pub(super) async fn set<H: DaemonApi>(
     extract::State(server): extract::State<ServerState<H>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
@@ -50,128 +80,324 @@ pub(super) async fn set<H: DaemonApi>(
     let asked = params.required("path")?;
     let path = one(&server.daemon, &asked)?;
     let set = Set { path, values: params.all_below("set"), save: params.flag("save")? };
-    carry_out(server.daemon, Wanted::Set(set), peer, params).await
+    respond(server.daemon, Request::Change(Wanted::Set(set)), false, peer, params).await
 }
 
-async fn carry_out<H: DaemonApi>(
+fn check_removal<H: DaemonApi>(daemon: &H, tree: &str) -> Result<(), Problem> {
+    let plans = daemon.heads();
+    let refuse =
+        |why: &str, hint: String| Err(Problem::new(64, format!("cannot remove {tree}: {why}")).hint(hint));
+    match plans.iter().find(|plan| *plan.tree.id == *tree) {
+        None => {
+            let ids: Vec<&str> = plans.iter().map(|plan| &*plan.tree.id).collect();
+            refuse("this daemon has no such tree", format!("name one of its trees: {}", ids.join(", ")))
+        }
+        Some(_) if plans.len() == 1 => {
+            refuse("it is the daemon's only tree", format!("stop the daemon with woodward shutdown {tree}"))
+        }
+        Some(plan) if plan.failover.is_some() || plan.pacemaker.is_some() => {
+            refuse("it has [failover]", "restart woodward without its file".to_owned())
+        }
+        Some(_) => Ok(()),
+    }
+}
+
+async fn respond<H: DaemonApi>(
     daemon: H,
-    wanted: Wanted,
+    request: Request,
+    rollback: bool,
     peer: Peer,
     mut params: Params,
 ) -> Result<Response, Problem> {
     let (dry, wait) = (params.flag("dry_run")?, !params.flag("no_wait")?);
+    let timeout = params.parsed("timeout", "a duration such as 30s", |text| duration(text).ok())?;
     let who = peer.who(&mut params);
     params.finish()?;
-    let mut facts = daemon.follow_facts();
-    let reloads = match wanted {
-        Wanted::File(file, vars) => daemon.apply(file, vars, dry, who).await,
-        wanted => daemon.change(wanted, dry, who).await,
-    };
-    let reloads = reloads.map_err(problem)?;
+    if rollback && !wait {
+        return Err(Problem::new(
+            64,
+            "cannot apply: a rollback has to wait for the outcome, and `no_wait` is set",
+        ));
+    }
     let (sender, response) = follow::lines();
-    tokio::spawn(async move {
-        for reload in &reloads {
-            say(&sender, &Step::Forecast(reload.forecast.clone())).await;
-        }
-        if dry {
-            return;
-        }
-        let trees: Vec<String> = reloads.iter().map(|reload| reload.forecast.tree.clone()).collect();
-        for Reload { forecast, done } in reloads {
-            let Some(done) = done.filter(|_| wait) else {
-                say(&sender, &outcome(&daemon, &forecast, None)).await;
-                continue;
-            };
-            tokio::pin!(done);
-            let mut reply = None;
-            loop {
-                let fact = match reply {
-                    None => tokio::select! {
-                        biased;
-                        fact = facts.recv() => fact,
-                        answer = &mut done => {
-                            reply = Some(answer.ok());
-                            continue;
-                        }
-                    },
-                    Some(_) => match tokio::time::timeout(RETRY_DELAY, facts.recv()).await {
-                        Ok(fact) => fact,
-                        Err(_) if sender.is_closed() || !is_on_its_way(&daemon, &forecast) => break,
-                        Err(_) => continue,
-                    },
-                };
-                match fact {
-                    // The others do not wait until this one is done.
-                    Ok(fact) if trees.iter().any(|tree| is_within(&fact.path, tree)) => {
-                        say(&sender, &Step::Fact((*fact).clone())).await;
-                    }
-                    Ok(_) | Err(RecvError::Lagged(_)) => {}
-                    Err(RecvError::Closed) => break,
-                }
-            }
-            say(&sender, &outcome(&daemon, &forecast, refusal(&daemon, &forecast, reply.flatten()))).await;
-        }
-    });
+    let (accept, accepted) = oneshot::channel();
+    let facts = daemon.follow_facts();
+    let run =
+        Run { daemon, who, facts, sender, accept: Some(accept), dry, wait, timeout, began: Instant::now() };
+    tokio::spawn(run.serve(request, rollback));
+    accepted.await.unwrap_or_else(|_| Err(problem(&Refused::Closed)))?;
     Ok(response)
 }
 
-/// What starts or restarts has not got there, and goes on.
-fn is_on_its_way<H: DaemonApi>(daemon: &H, forecast: &Forecast) -> bool {
-    let moving: HashSet<&str> = moving(forecast).collect();
-    let on_its_way = |row: &Row| matches!(row.state, State::Starting | State::Stopping);
-    daemon.view().rows().any(|row| on_its_way(row) && moving.contains(row.path.as_str()))
+/// One apply, from reading the files to its outcome.
+struct Run<H> {
+    daemon: H,
+    who: Who,
+    facts: Receiver<Arc<FactLine>>,
+    sender: mpsc::Sender<Bytes>,
+    /// Decides the HTTP status. It is `None` once the first line has been sent.
+    accept: Option<oneshot::Sender<Result<(), Problem>>>,
+    dry: bool,
+    wait: bool,
+    timeout: Option<Duration>,
+    /// When the timeout began to run.
+    began: Instant,
 }
 
-fn moving(forecast: &Forecast) -> impl Iterator<Item = &str> {
-    let moves = |what| matches!(what, What::Restart | What::Start);
-    forecast.paths.iter().filter(move |path| moves(path.what)).map(|path| path.path.as_str())
+/// Why the apply of one tree did not succeed.
+struct Failure {
+    problem: Problem,
+    lines: Vec<Line>,
+    /// The apply itself left services down, so an undo would help.
+    calls_for_undo: bool,
 }
 
-fn refusal<H: DaemonApi>(daemon: &H, forecast: &Forecast, reply: Option<Reply>) -> Option<Problem> {
-    let tree = &forecast.tree;
-    match reply {
-        Some(Reply::Ok) => {}
-        Some(Reply::Error(ErrorKind::Overtaken)) => {
-            let error = format!("cannot finish applying {tree}: a later apply or stop goes on from here");
-            return Some(Problem::new(75, error).hint("woodward status"));
-        }
-        _ => return Some(Problem::new(75, format!("cannot finish applying {tree}: the daemon is stopping"))),
+impl From<Problem> for Failure {
+    fn from(problem: Problem) -> Failure {
+        Failure { problem, lines: Vec::new(), calls_for_undo: false }
     }
-    let view = daemon.view();
-    let rows = view.rows().filter(|row| matches!(row.state, State::Backoff | State::Parked));
-    let down: HashSet<&str> = rows.map(|row| row.path.as_str()).collect();
-    let down: Vec<&str> = moving(forecast).filter(|path| down.contains(path)).collect();
-    let first = down.first()?;
-    let error = format!("applied, but not up: {}", down.join(", "));
-    Some(Problem::new(1, error).hint(format!("woodward why {first}")))
 }
 
-fn outcome<H: DaemonApi>(daemon: &H, forecast: &Forecast, problem: Option<Problem>) -> Step {
-    let row = daemon.view().row(&forecast.tree).cloned().map(Box::new);
-    Step::Outcome { path: forecast.tree.clone(), row, problem, lines: Vec::new() }
+impl<H: DaemonApi> Run<H> {
+    async fn serve(mut self, request: Request, rollback: bool) {
+        let is_undo = matches!(request, Request::Change(Wanted::Before));
+        let last_generation = self.last_generation();
+        let Some(reloads) = self.submit(request).await else { return };
+        let mut outcomes = self.follow(reloads, last_generation).await;
+        let failed =
+            |(_, failure): &&(String, Option<Failure>)| failure.as_ref().is_some_and(|f| f.calls_for_undo);
+        let failed: Vec<String> = outcomes.iter().filter(failed).map(|(tree, _)| tree.clone()).collect();
+        let rolled_back = match rollback && !failed.is_empty() {
+            true => Some(self.roll_back(failed).await),
+            false => None,
+        };
+        for failure in outcomes.iter_mut().filter_map(|(_, failure)| failure.as_mut()) {
+            let problem = &mut failure.problem;
+            match &rolled_back {
+                _ if !failure.calls_for_undo => {}
+                Some(Ok(())) => problem.error.push_str("; rolled back to the previous configuration"),
+                Some(Err(also)) => {
+                    problem.error.push_str(&format!("\nthe rollback failed too: {}", also.error))
+                }
+                None if is_undo => {}
+                None => {
+                    let undo = "go back with woodward apply --undo, or fix the cause and apply again";
+                    problem.hint = Some(undo.to_owned());
+                }
+            }
+        }
+        for (tree, failure) in outcomes {
+            self.send_outcome(tree, failure).await;
+        }
+    }
+
+    /// Hands the request to the daemon, and reports on the one-shots that run first. Returns `None` if it was refused.
+    async fn submit(&mut self, request: Request) -> Option<Vec<Reload>> {
+        let (daemon, dry, who) = (self.daemon.clone(), self.dry, self.who.clone());
+        let mut submitted = Box::pin(async move {
+            match request {
+                Request::Change(Wanted::File(file, vars)) => daemon.apply(file, vars, dry, who).await,
+                Request::Change(wanted) => daemon.change(wanted, dry, who).await,
+                Request::Remove(tree) => daemon.remove_tree(tree, dry, who).await,
+            }
+        });
+        // A second receiver, because the events that follow the forecast must not be consumed here.
+        let mut facts = self.facts.resubscribe();
+        let mut first: Option<Arc<FactLine>> = None;
+        let problem = loop {
+            let deadline = self.deadline().filter(|_| first.is_some());
+            tokio::select! {
+                biased;
+                fact = facts.recv(), if !dry => match fact {
+                    Ok(fact) if fact.flag(apply_first::KEY) => {
+                        self.send(&Step::Fact((*fact).clone())).await;
+                        first = Some(fact);
+                    }
+                    Ok(fact) if fact.is(FactKind::Applied) => first = None,
+                    Ok(_) | Err(RecvError::Lagged(_)) => {}
+                    Err(RecvError::Closed) => break problem(&Refused::Closed),
+                },
+                result = &mut submitted => match result {
+                    Ok(reloads) => return Some(reloads),
+                    Err(refused) => break problem(&refused),
+                },
+                () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
+                    let path = first.as_ref().map_or("", |fact| &fact.path);
+                    let why = self.timed_out(&format!("{path} to finish"));
+                    break Problem::new(75, format!("cannot apply: {why}; it was killed, and nothing was changed"));
+                }
+            }
+        };
+        drop(submitted);
+        if let Some(accept) = self.accept.take() {
+            let _ = accept.send(Err(problem));
+            return None;
+        }
+        let (tree, lines) = match first {
+            Some(fact) => {
+                let tree = fact.path.split('/').next().unwrap_or_default().to_owned();
+                (tree, self.last_lines(&fact.path, fact.generation).await)
+            }
+            None => Default::default(),
+        };
+        self.send_outcome(tree, Some(Failure { lines, ..problem.into() })).await;
+        None
+    }
+
+    /// Sends the forecasts and waits for every tree. Generations after `last_generation` were started by this apply.
+    async fn follow(&mut self, reloads: Vec<Reload>, last_generation: u64) -> Vec<(String, Option<Failure>)> {
+        self.begin_response();
+        for reload in &reloads {
+            self.send(&Step::Forecast(reload.forecast.clone())).await;
+        }
+        if self.dry {
+            return Vec::new();
+        }
+        let trees: Vec<String> = reloads.iter().map(|reload| reload.forecast.tree.clone()).collect();
+        let mut outcomes = Vec::new();
+        for Reload { forecast, done } in reloads {
+            let failure = match done.filter(|_| self.wait) {
+                Some(done) => self.wait_for(&forecast, done, last_generation, &trees).await.err(),
+                None => None,
+            };
+            outcomes.push((forecast.tree, failure));
+        }
+        outcomes
+    }
+
+    /// Waits until the forecast has come true or cannot come true any more. Meanwhile it passes on the events of `trees`.
+    async fn wait_for(
+        &mut self,
+        forecast: &Forecast,
+        mut done: oneshot::Receiver<Reply>,
+        last_generation: u64,
+        trees: &[String],
+    ) -> Result<(), Failure> {
+        let tree = &forecast.tree;
+        let plan = self.daemon.heads().into_iter().find(|plan| *plan.tree.id == **tree);
+        let expected = Expected::new(forecast, plan.as_deref(), last_generation);
+        let interrupted = |why: &str| Problem::new(75, format!("cannot finish applying {tree}: {why}"));
+        let mut is_carried_out = false;
+        loop {
+            tokio::select! {
+                biased;
+                reply = &mut done, if !is_carried_out => match reply {
+                    Ok(Reply::Error(ErrorKind::Overtaken | ErrorKind::Noproc)) => {
+                        let why = "a later apply replaced it, or the tree was stopped";
+                        return Err(interrupted(why).hint("check the result with woodward status").into());
+                    }
+                    Ok(_) => is_carried_out = true,
+                    Err(_) => return Err(interrupted("the daemon is stopping").into()),
+                },
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
+            }
+            let progress = expected.progress(&self.daemon.view(), is_carried_out);
+            self.pass_on_facts(trees).await;
+            match progress {
+                Progress::Done => return Ok(()),
+                Progress::Waiting(what) if self.deadline().is_some_and(|at| at <= Instant::now()) => {
+                    let problem =
+                        interrupted(&self.timed_out(&what)).hint("check the result with woodward status");
+                    return Err(Failure { calls_for_undo: true, ..problem.into() });
+                }
+                Progress::Waiting(_) => {}
+                Progress::Failed { why, path, generation } => {
+                    let problem = Problem::new(1, format!("applied, but not up: {why}"));
+                    let problem = problem.hint(format!("find the cause with woodward why {path}"));
+                    let lines = self.last_lines(&path, generation).await;
+                    return Err(Failure { problem, lines, calls_for_undo: true });
+                }
+                Progress::TreeDown(why) => {
+                    let problem = Problem::new(1, format!("applied, but not up: {why}"));
+                    return Err(problem.hint(format!("start it with woodward start {tree}")).into());
+                }
+            }
+        }
+    }
+
+    /// Undoes the apply that failed in `trees`, and waits for the result with a fresh timeout.
+    async fn roll_back(&mut self, trees: Vec<String>) -> Result<(), Problem> {
+        self.began = Instant::now();
+        let last_generation = self.last_generation();
+        let who = Who { text: Some("rollback of a failed apply".to_owned()), ..self.who.clone() };
+        let reloads = self.daemon.roll_back(trees, who).await.map_err(|refused| problem(&refused))?;
+        let outcomes = self.follow(reloads, last_generation).await;
+        outcomes.into_iter().find_map(|(_, failure)| failure).map_or(Ok(()), |failure| Err(failure.problem))
+    }
+
+    async fn pass_on_facts(&mut self, trees: &[String]) {
+        // Only those that are there now: a busy tree must not keep the outcome from being checked.
+        for _ in 0..self.facts.len() {
+            if let Ok(fact) = self.facts.try_recv()
+                && trees.iter().any(|tree| is_within(&fact.path, tree))
+                && !fact.flag(apply_first::KEY)
+            {
+                self.send(&Step::Fact((*fact).clone())).await;
+            }
+        }
+    }
+
+    fn last_generation(&self) -> u64 {
+        let mut last = 0;
+        if !self.dry {
+            self.daemon.each_row(&mut |row| last = last.max(row.generation));
+        }
+        last
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        self.began.checked_add(self.timeout?)
+    }
+
+    fn timed_out(&self, what: &str) -> String {
+        format!("timed out after {} waiting for {what}", span(self.timeout.unwrap_or_default()))
+    }
+
+    /// Returns the last output of one generation of a service.
+    async fn last_lines(&self, path: &str, generation: u64) -> Vec<Line> {
+        let path = [path.to_owned()];
+        self.daemon.read_out(&path).await;
+        let lines = self.daemon.lines(&path, usize::MAX);
+        let own: Vec<_> = lines.iter().filter(|line| line.generation == generation).collect();
+        own[own.len().saturating_sub(LAST_LINES)..].iter().map(|line| (***line).clone()).collect()
+    }
+
+    async fn send_outcome(&mut self, path: String, failure: Option<Failure>) {
+        let row = self.daemon.view().row(&path).cloned().map(Box::new);
+        let (problem, lines) =
+            failure.map_or((None, Vec::new()), |failure| (Some(failure.problem), failure.lines));
+        self.send(&Step::Outcome { path, row, problem, lines }).await;
+    }
+
+    fn begin_response(&mut self) {
+        if let Some(accept) = self.accept.take() {
+            // A client that has disconnected is not an error.
+            let _ = accept.send(Ok(()));
+        }
+    }
+
+    async fn send(&mut self, step: &Step) {
+        self.begin_response();
+        let _ = self.sender.send(follow::line(step)).await;
+    }
 }
 
-fn problem(refused: Refused) -> Problem {
+fn problem(refused: &Refused) -> Problem {
     let error = refused.to_string();
-    match &refused {
+    match refused {
         Refused::Closed => Problem::new(75, error),
         Refused::Broken(_) => Problem::new(78, error),
         Refused::NotRunning { file, running, .. } => Problem::new(64, error).hint(format!(
-            "woodward run {file} starts it; here run: {}; a tree with another id is another tree",
+            "start it with woodward run {file}, or restore its id; this daemon runs {}",
             running.join(", ")
         )),
         Refused::Instance { path, .. } => Problem::new(78, format!("{error}; nothing was changed"))
-            .hint(format!("woodward stop {path}, or mend the template")),
+            .hint(format!("fix the template, or run woodward stop {path}")),
         Refused::Hook { .. } => {
-            Problem::new(1, error).hint("mend what it fails by, or take before_apply out of the tree file")
+            Problem::new(1, error).hint("fix the cause and apply again; there is nothing to undo")
         }
         Refused::NothingBefore => Problem::new(64, error),
         Refused::NotSet { path, .. } => Problem::new(64, error).hint(format!("woodward status {path}")),
         Refused::NotKept(_) => Problem::new(1, format!("{error}; nothing was changed")),
     }
-}
-
-async fn say(sender: &Sender<Bytes>, step: &Step) {
-    // An asker that went away is no error.
-    let _ = sender.send(follow::line(step)).await;
 }

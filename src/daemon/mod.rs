@@ -162,6 +162,7 @@ async fn live(args: Args, os: &Os, runs: &Cell<bool>, kept: &OnceCell<Record>) -
     if !running {
         warnings.iter().for_each(say);
         capacity::exceeded(&plans).inspect(|warning| say(warning));
+        trees::pinned_directory(&plans).inspect(|warning| say(warning));
     }
     let (loaded, spoilt) = settings(&args, follows)?;
     let settings = loaded.settings.clone();

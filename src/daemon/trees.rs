@@ -1,6 +1,6 @@
 //! Which trees a woodward runs, and their plans: read and checked whole before anything is bound or started.
 
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use crate::diagnostic::{Diagnostic, Severity};
 use crate::plan::failover::{self, Site};
@@ -128,4 +128,39 @@ fn wrong(refused: &Refused, say: impl Fn(&str) -> String) -> Failure {
 
 pub(crate) fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
+}
+
+/// Returns the path of a tree file with the symbolic links kept through which the shell entered the current directory.
+///
+/// After `cd current`, `site.toml` means `current/site.toml`, also when the link later points to another release.
+pub(crate) fn through_links(file: &Path) -> PathBuf {
+    match linked_directory() {
+        Some(directory) if !climbs(file) => absolute(&directory.join(file)),
+        _ => file.to_owned(),
+    }
+}
+
+/// Returns `$PWD` if it names the current directory through a symbolic link.
+fn linked_directory() -> Option<PathBuf> {
+    let (logical, physical) = (PathBuf::from(std::env::var_os("PWD")?), std::env::current_dir().ok()?);
+    let is_link = logical.is_absolute() && !climbs(&logical) && logical != physical;
+    (is_link && logical.canonicalize().ok()? == physical).then_some(logical)
+}
+
+fn climbs(path: &Path) -> bool {
+    path.components().any(|part| part == Component::ParentDir)
+}
+
+/// Warns of services that inherit a working directory which will not follow its symbolic link.
+pub(crate) fn pinned_directory(plans: &[Plan]) -> Option<String> {
+    let mut workers = plans.iter().flat_map(|plan| &plan.workers);
+    let worker =
+        workers.find(|w| w.working_directory.is_none() && w.unit.is_none() && w.container.is_none())?;
+    let (link, target) = (linked_directory()?, std::env::current_dir().ok()?);
+    Some(format!(
+        "warning: {} runs in {} even after {} points elsewhere\nhint: set working_directory = \"${{dir}}\" to follow the link",
+        worker.path,
+        target.display(),
+        link.display()
+    ))
 }

@@ -450,11 +450,12 @@ impl Engine {
     }
 
     pub(crate) fn wanted_of_instance(&self, c: ChildIx, old: &Item, new: &Item, keys: &ApplyToken) -> Key {
-        let wanted = self.child[c].wanted_key;
-        match keys.iter().find(|(from, _)| *from == wanted) {
+        let (runs, wanted) = (self.child[c].key, self.child[c].wanted_key);
+        match keys.iter().find(|(from, _)| *from == wanted || *from == runs) {
             Some(&(_, to)) => to,
             None if wanted == old.key => new.key,
-            None => wanted,
+            // This also cancels a replacement that an earlier apply did not get to.
+            None => runs,
         }
     }
 

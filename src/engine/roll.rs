@@ -20,6 +20,8 @@ pub(crate) struct Roll {
     left: VecDeque<(ChildIx, Gen)>,
     /// Children that have to be ready before the next instance restarts.
     at: Vec<ChildIx>,
+    /// The instance that was replaced first. The roll also halts if it fails after it was ready.
+    canary: Option<ChildIx>,
     /// Held until it is done or stands still.
     token: Option<ApplyToken>,
     incident: Incident,
@@ -66,7 +68,7 @@ impl Engine {
         };
         let at = again.iter().copied().filter(comes_first).collect();
         let left = instances.into_iter().map(|c| (c, self.child[c].generation)).collect();
-        let roll = Roll { left, at, token: Some(token), incident: self.cause };
+        let roll = Roll { left, at, canary: None, token: Some(token), incident: self.cause };
         self.nodes[n].roll = Some(Box::new(roll));
         self.wake(n);
     }
@@ -99,6 +101,9 @@ impl Engine {
                     ChildStatus::Up { ready: true } | ChildStatus::Done | ChildStatus::Down
                 )
         };
+        let has_failed = |c: &ChildIx| self.is_child_of(*c, n) && self.has_failed_trial(self.child[*c].path);
+        let failed = roll.canary.filter(|c| has_failed(c) && !roll.at.contains(c));
+        roll.at.extend(failed);
         roll.at.retain(is_awaited);
         if !roll.at.is_empty() {
             if roll.at.iter().any(|&c| self.is_stalled(c)) {
@@ -116,6 +121,7 @@ impl Engine {
                 continue;
             }
             roll.at.push(c);
+            roll.canary.get_or_insert(c);
             self.cause = roll.incident;
             self.nodes[n].roll = Some(roll);
             self.child[c].incident = self.cause;

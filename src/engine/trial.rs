@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!  apply ─► Next ─► Starting ─► Probation ─► None
-//!             start      ready        ready for 10 s
+//!             start   ready for 1 s   ready for 10 s
 //! ```
 
 use crate::Engine;
@@ -14,7 +14,8 @@ use crate::event::PathId;
 use crate::time::Time;
 use std::time::Duration;
 
-/// A service without a readiness condition has failed to start if it exits within this time.
+/// A service has failed to start if it exits within this time of becoming ready. Many report readiness before they have loaded
+/// the application, and many have no readiness condition at all.
 pub const MIN_UPTIME: Duration = Duration::from_secs(1);
 /// The trial is over when one process has been ready for this long.
 const PROBATION: Duration = Duration::from_secs(10);
@@ -43,11 +44,10 @@ impl Child {
             return trial;
         }
         let ready_for = now.since(self.past.since);
-        let was_checked = self.worker().is_some_and(|w| w.ready.probe || !w.ready.settle.is_zero());
         match self.st {
             ChildStatus::Done => Trial::None,
             ChildStatus::Up { ready: true } if ready_for >= PROBATION => Trial::None,
-            ChildStatus::Up { ready: true } if was_checked || ready_for >= MIN_UPTIME => Trial::Probation,
+            ChildStatus::Up { ready: true } if ready_for >= MIN_UPTIME => Trial::Probation,
             _ => trial,
         }
     }

@@ -16,7 +16,7 @@ use woodward_engine::spec;
 
 use super::container::{Engine, differ_in_limits};
 use super::resources::{Home, LIMITS, Resources};
-use super::{Check, Health, Identity, Sandbox, WorkerPlan};
+use super::{Check, Health, Identity, Plan, Sandbox, WorkerPlan};
 
 /// A key that differs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -188,6 +188,20 @@ pub fn child(old: &spec::Child, new: &spec::Child) -> Vec<Change> {
             keys.0.push(Change { key: "kind".to_owned(), effect: Effect::Restart });
         }
     }
+    keys.0
+}
+
+/// Returns the changed keys of the supervisor at `path` that the engine does not know.
+pub(crate) fn head(old: &Plan, new: &Plan, path: &str) -> Vec<Change> {
+    let description = |plan: &Plan| {
+        plan.supervisors
+            .iter()
+            .find(|supervisor| supervisor.path == path)
+            .map(|found| found.description.clone())
+    };
+    let mut keys = Keys::default();
+    keys.say(description(old).zip(description(new)).is_some_and(|(old, new)| old != new), "description");
+    keys.say(*new.tree.id == *path && old.before_apply != new.before_apply, "before_apply");
     keys.0
 }
 

@@ -40,6 +40,9 @@ struct Before {
     sources: Vec<Source>,
     seen: Seen,
     set: BTreeMap<PathBuf, String>,
+    /// The trees that have changed since.
+    #[serde(default)]
+    changed: Vec<String>,
 }
 
 /// What was applied.
@@ -199,10 +202,38 @@ impl Applied {
         self.before.as_ref()?.set.get(file).map(String::as_str)
     }
 
-    /// What is there now is what a later undo goes back to.
-    pub(super) fn remember(&mut self) {
+    /// Makes the current state the one that an undo restores, because `tree` is about to change.
+    pub(super) fn remember(&mut self, tree: &str) {
         let (sources, seen, set) = (self.sources.clone(), self.seen.clone(), self.set.clone());
-        self.before = Some(Box::new(Before { sources, seen, set }));
+        self.before = Some(Box::new(Before { sources, seen, set, changed: vec![tree.to_owned()] }));
+    }
+
+    /// Records that the same apply changes one more tree.
+    pub(super) fn also_changes(&mut self, tree: &str) {
+        if let Some(before) =
+            self.before.as_mut().filter(|before| !before.changed.iter().any(|id| id == tree))
+        {
+            before.changed.push(tree.to_owned());
+        }
+    }
+
+    /// Records that the remembered state was given up by an undo. Only another undo returns to it, never a rollback.
+    pub(super) fn mark_undone(&mut self) {
+        self.before.iter_mut().for_each(|before| before.changed.clear());
+    }
+
+    /// Returns whether an undo would revert an apply to this tree.
+    pub(super) fn can_undo(&self, tree: &str) -> bool {
+        self.before.as_ref().is_some_and(|before| before.changed.iter().any(|id| id == tree))
+    }
+
+    /// Takes a tree out.
+    pub(super) fn remove(&mut self, tree: &str) {
+        if let Some(at) = self.sources.iter().position(|source| source.id == tree) {
+            let file = self.sources.remove(at).file;
+            self.set.remove(&file);
+            self.beneath.remove(&file);
+        }
     }
 
     /// How the files are read as they were.
@@ -220,9 +251,12 @@ impl Applied {
         plans.flat_map(|(plan, _)| plan.workers).map(|worker| (worker.path.clone(), worker)).collect()
     }
 
-    /// Another plan for a tree, read with `options`.
+    /// Stores a new tree, or a new plan of a known one, as it was read with `options`.
     pub(super) fn put(&mut self, source: Source, options: &Options) {
-        self.sources.iter_mut().filter(|old| old.id == source.id).for_each(|old| *old = source.clone());
+        match self.sources.iter_mut().find(|old| old.id == source.id) {
+            Some(old) => *old = source,
+            None => self.sources.push(source),
+        }
         self.seen.go_on(options.files.seen());
     }
 

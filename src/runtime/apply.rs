@@ -14,13 +14,13 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
-use woodward_engine::Reply;
+use woodward_engine::{Reply, Verb};
 
 use super::applied::{Applied, Source};
-use super::inbox::Input;
+use super::inbox::{ApplyStep, Input};
 use super::set::{self, Set};
 use super::values::{self, ChangedValue};
-use super::{Handle, Who, command};
+use super::{Handle, Who, apply_first, command};
 use crate::diagnostic::Severity;
 use crate::plan::diff::{self, Change};
 use crate::plan::{Plan, sockets};
@@ -50,11 +50,49 @@ pub(super) struct Proposal {
     written: Arc<Vec<WrittenKey>>,
     /// What persons have set for it, if that changes; `None` in it: what lies on the disk.
     pub(super) set: Option<Option<String>>,
-    /// The first of those applied together that changes anything: what ran before it is what an undo goes back to.
-    pub(super) first: bool,
+    pub(super) purpose: Purpose,
+    pub(super) novelty: Novelty,
+    /// One-shots with `apply_first` that the engine is not to run.
+    pub(super) already_run: Vec<String>,
+}
+
+/// Why a tree was read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Files,
+    Undo,
+    Set,
+}
+
+/// Whether a proposal changes its tree. An undo restores the state before the first change among those applied together.
+#[derive(Clone, Copy)]
+pub(super) enum Novelty {
+    None,
+    First,
+    Further,
 }
 
 impl Proposal {
+    fn new(
+        plan: Plan,
+        source: Source,
+        options: Options,
+        written: Vec<WrittenKey>,
+        purpose: Purpose,
+    ) -> Proposal {
+        let (plan, written) = (Arc::new(plan), Arc::new(written));
+        Proposal {
+            plan,
+            source,
+            options,
+            written,
+            set: None,
+            purpose,
+            novelty: Novelty::None,
+            already_run: Vec::new(),
+        }
+    }
+
     /// Whether it changes anything. What is read again as it runs, at a SIGHUP for the log files, must not cost the way
     /// back to what ran before the last change.
     fn is_news(&self, applied: &Applied, running: &[Arc<Plan>]) -> bool {
@@ -81,8 +119,10 @@ pub enum Refused {
     /// Errors in the file: all diagnostics, each with its place.
     #[error("{0}")]
     Broken(String),
-    /// No tree of this name runs here.
-    #[error("cannot apply {file}: no tree {id} runs here")]
+    /// No tree of this name runs here, and it cannot be added.
+    #[error(
+        "cannot apply {file}: no tree {id} runs here, and a renamed tree, a failover group or a subtree cannot be added"
+    )]
     NotRunning {
         /// The file.
         file: String,
@@ -99,12 +139,12 @@ pub enum Refused {
         /// What is wrong.
         why: String,
     },
-    /// A command of `before_apply` has failed.
-    #[error("cannot apply {tree}: before_apply: {command}: {why}; nothing was changed")]
+    /// A command of `before_apply`, or a one-shot with `apply_first`, has failed.
+    #[error("cannot apply {tree}: `{command}` failed before the apply: {why}; nothing was changed")]
     Hook {
         /// Which tree.
         tree: String,
-        /// The command.
+        /// The command, or the path of the one-shot.
         command: String,
         /// How it ended.
         why: String,
@@ -241,7 +281,63 @@ impl Handle {
         }
         // One after the other: what is read is compared with what runs.
         let _turn = self.reloading.lock().await;
+        self.change_in_turn(wanted, dry, who).await
+    }
+
+    /// Undoes the last apply, provided that it changed one of these trees.
+    #[cfg(feature = "full")]
+    pub(crate) async fn roll_back(&self, trees: &[String], who: Who) -> Result<Vec<Reload>, Refused> {
+        let _turn = self.reloading.lock().await;
+        if !trees.iter().any(|tree| self.applied.load().can_undo(tree)) {
+            return Err(Refused::Broken(format!(
+                "cannot undo: the last change was not to {}",
+                trees.join(", ")
+            )));
+        }
+        self.change_in_turn(Wanted::Before, false, who).await
+    }
+
+    /// Stops a tree and takes it out of the daemon.
+    #[cfg(feature = "full")]
+    pub(crate) async fn remove_tree(&self, tree: String, dry: bool, who: Who) -> Result<Reload, Refused> {
+        let _turn = self.reloading.lock().await;
+        let applied = self.applied.load_full();
+        if source_of(&applied, &tree).is_none() || applied.sources().len() == 1 {
+            let why = "it is being removed already, or it is the last tree";
+            return Err(Refused::Broken(format!("cannot remove {tree}: {why}")));
+        }
+        self.remove_in_turn(tree, dry, who).await
+    }
+
+    async fn remove_in_turn(&self, tree: String, dry: bool, who: Who) -> Result<Reload, Refused> {
+        let (answer, answered) = oneshot::channel();
+        let step = ApplyStep::Remove { tree: tree.clone(), dry, who: who.clone(), answer };
+        self.inbox.post(Input::ApplyStep(Box::new(step)));
+        let forecast = answered.await.map_err(|_| Refused::Closed)??;
+        if dry {
+            return Ok(Reload { forecast, done: None });
+        }
+        let (handle, (removed, done)) = (self.clone(), oneshot::channel());
+        tokio::spawn(async move {
+            // An operator may start the tree again between its stop and the moment it is forgotten.
+            while handle.request(&tree, Verb::StopTree, who.clone()).await.is_ok() {
+                let (answer, forgotten) = oneshot::channel();
+                handle
+                    .inbox
+                    .post(Input::ApplyStep(Box::new(ApplyStep::Forget { tree: tree.clone(), answer })));
+                if forgotten.await == Ok(true) {
+                    // The client may have disconnected.
+                    let _ = removed.send(Reply::Ok);
+                    return;
+                }
+            }
+        });
+        Ok(Reload { forecast, done: Some(done) })
+    }
+
+    async fn change_in_turn(&self, wanted: Wanted, dry: bool, who: Who) -> Result<Vec<Reload>, Refused> {
         self.reloads.notify_one();
+        let is_undo = wanted == Wanted::Before;
         let applied = self.applied.load_full();
         let earlier = applied.clone();
         let plans = self.plans();
@@ -254,7 +350,13 @@ impl Handle {
             Wanted::Before => before(&applied),
             Wanted::Set(set) => with_set(&applied, set, &plans).map(|proposal| vec![proposal]),
         };
-        let proposals = tokio::task::spawn_blocking(read).await.map_err(|_| Refused::Closed)??;
+        let mut proposals = tokio::task::spawn_blocking(read).await.map_err(|_| Refused::Closed)??;
+        for id in proposals.iter().map(|proposal| &proposal.source.id) {
+            if source_of(&earlier, id).is_none() && self.heads().iter().any(|plan| *plan.tree.id == **id) {
+                let why = "it is being removed; try again when it has stopped";
+                return Err(Refused::Broken(format!("cannot apply {id}: {why}")));
+            }
+        }
         self.check_failover(&proposals.iter().map(|proposal| proposal.plan.clone()).collect::<Vec<_>>())?;
         if !dry && proposals.len() > 1 {
             // Who is refused is so before another one has changed.
@@ -266,13 +368,28 @@ impl Handle {
             for proposal in &proposals {
                 self.before_apply(proposal, &who).await?;
             }
+            for proposal in &mut proposals {
+                proposal.already_run = self.apply_first(proposal, &who).await?;
+            }
         }
         let running = self.plans();
         let mut changed = false;
         let mut reloads = Vec::new();
+        // Undoing the addition of a tree removes it.
+        for source in earlier.sources().iter().filter(|_| is_undo) {
+            if !proposals.iter().any(|proposal| proposal.source.id == source.id) {
+                reloads.push(self.remove_in_turn(source.id.clone(), dry, who.clone()).await?);
+                changed = true;
+            }
+        }
         for proposal in proposals {
             let is_news = proposal.is_news(&earlier, &running);
-            let proposal = Proposal { first: is_news && !changed, ..proposal };
+            let novelty = match (is_news, changed) {
+                (false, _) => Novelty::None,
+                (true, false) => Novelty::First,
+                (true, true) => Novelty::Further,
+            };
+            let proposal = Proposal { novelty, ..proposal };
             changed |= is_news;
             let written = proposal.written.clone();
             let old = running.iter().find(|old| old.tree.id == proposal.plan.tree.id);
@@ -308,6 +425,20 @@ impl Handle {
         }
         let done = command::succeed(&self.os, "+before_apply", &running.before_apply, HOOK_TIMEOUT).await;
         done.map_err(|(command, why)| Refused::Hook { tree: forecast.tree, command, why })
+    }
+
+    /// Runs the one-shots that go first, and returns their paths. An undo skips them: an old migration must not run against a
+    /// newer schema, and its failure must not keep the old release down.
+    async fn apply_first(&self, proposal: &Proposal, who: &Who) -> Result<Vec<String>, Refused> {
+        let marked = apply_first::marked(&proposal.written);
+        if marked.is_empty() || proposal.purpose == Purpose::Set {
+            return Ok(Vec::new());
+        }
+        let due = apply_first::due(&marked, &proposal.plan, &self.foresee(proposal, who).await?);
+        for path in due.iter().filter(|_| proposal.purpose == Purpose::Files) {
+            self.run_first(&proposal.plan, path, who).await?;
+        }
+        Ok(due)
     }
 
     /// What a proposal would do, if it is not refused.
@@ -390,12 +521,8 @@ fn before(applied: &Applied) -> Result<Vec<Proposal>, Refused> {
         let plan = reading.plan.ok_or_else(|| Refused::Broken(errors() + "cannot undo"))?;
         let set = Some(applied.set_before(&source.file).map(str::to_owned));
         Ok(Proposal {
-            plan: Arc::new(plan),
-            source: source.clone(),
-            options,
-            written: Arc::new(unplaced(reading.said)),
             set,
-            first: true,
+            ..Proposal::new(plan, source.clone(), options, unplaced(reading.said), Purpose::Undo)
         })
     };
     sources.iter().map(read).collect()
@@ -433,15 +560,8 @@ fn with_set(applied: &Applied, set: &Set, running: &[Arc<Plan>]) -> Result<Propo
             "its limits are no control group's here and take a restart: set them in the tree file".to_owned(),
         ));
     }
-    let source = source.clone();
-    Ok(Proposal {
-        plan: Arc::new(plan),
-        source,
-        options,
-        written: Arc::new(unplaced(reading.said)),
-        set: Some(Some(layer)),
-        first: true,
-    })
+    let proposal = Proposal::new(plan, source.clone(), options, unplaced(reading.said), Purpose::Set);
+    Ok(Proposal { set: Some(Some(layer)), ..proposal })
 }
 
 /// Reads what is to be applied and checks it, alone and beside what else runs.
@@ -465,7 +585,12 @@ fn proposals(
         }
     }
     let news = |id: &str| proposals.iter().find(|new| *new.plan.tree.id == *id).map(|new| &new.plan);
-    let plans: Vec<&Arc<Plan>> = running.iter().map(|old| news(&old.tree.id).unwrap_or(old)).collect();
+    let added = proposals
+        .iter()
+        .map(|new| &new.plan)
+        .filter(|new| running.iter().all(|old| old.tree.id != new.tree.id));
+    let plans: Vec<&Arc<Plan>> =
+        running.iter().map(|old| news(&old.tree.id).unwrap_or(old)).chain(added).collect();
     for (n, plan) in plans.iter().enumerate() {
         if let Some((address, one, other)) =
             plans[..n].iter().find_map(|before| sockets::shared(before, plan))
@@ -512,13 +637,18 @@ fn read(
         return Err(Refused::Broken(text));
     };
     let id = plan.tree.id.to_string();
-    if !running.iter().any(|running| running.tree.id == plan.tree.id) {
+    // A known file with a new id is refused, or its services would run twice. Cluster membership is fixed when the daemon starts.
+    let can_be_added = known.is_none()
+        && !applied.sources().is_empty()
+        && options.at.is_none()
+        && plan.failover.is_none()
+        && plan.pacemaker.is_none();
+    if !can_be_added && !running.iter().any(|running| running.tree.id == plan.tree.id) {
         let running = running.iter().map(|plan| plan.tree.id.to_string()).collect();
         return Err(Refused::NotRunning { file: shown.display().to_string(), id, running });
     }
     let source = Source { id, file: file.to_path_buf(), vars: options.vars.clone() };
-    let written = Arc::new(reading.said);
-    Ok(Proposal { plan: Arc::new(plan), source, options, written, set: None, first: true })
+    Ok(Proposal::new(plan, source, options, reading.said, Purpose::Files))
 }
 
 #[cfg(test)]

@@ -10,12 +10,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ractor::ActorRef;
 use tokio::sync::oneshot;
-use woodward_engine::{Gen, Reply, Verb};
+use woodward_engine::{Exit, Gen, Reply, Verb};
 
-use super::apply::{Proposal, Verdict};
+use super::apply::{Forecast, Proposal, Refused, Verdict};
 use super::branch::Branch;
 use super::worker::WorkerEvent;
 use super::{InstanceError, ServiceAction, ServiceActionError, Who};
+use crate::plan::WorkerPlan;
 
 /// A turn of the kernel is due.
 pub(super) struct Turn;
@@ -45,6 +46,8 @@ pub(super) enum Input {
     WorkerFailed { actor: ractor::ActorId, why: String },
     /// A tree was read anew.
     Apply { proposal: Box<Proposal>, dry: bool, who: Who, answer: oneshot::Sender<Verdict> },
+    /// A part of an apply that the engine does not carry out.
+    ApplyStep(Box<ApplyStep>),
     /// A group's tree is to run.
     Activate { group: Arc<str>, epoch: u64 },
     /// A group's tree is to end.
@@ -61,6 +64,18 @@ pub(super) enum Input {
     /// The worker of this path is to panic.
     #[cfg(test)]
     Fault { path: Box<str> },
+}
+
+/// A part of an apply that the engine does not carry out.
+pub(super) enum ApplyStep {
+    /// Runs a one-shot of the new plan beside the running tree.
+    Run { plan: Arc<WorkerPlan>, started: oneshot::Sender<Gen>, ended: oneshot::Sender<Result<Exit, String>> },
+    /// Kills such a one-shot.
+    Kill(Gen),
+    /// Takes a tree out of the stored configuration.
+    Remove { tree: String, dry: bool, who: Who, answer: oneshot::Sender<Result<Forecast, Refused>> },
+    /// Forgets a removed tree. The answer is `false` if it has not stopped.
+    Forget { tree: String, answer: oneshot::Sender<bool> },
 }
 
 /// Where the answer to [`Input::Instance`] goes: the engine's, and the path of what was started.

@@ -16,6 +16,7 @@
 
 mod alarm;
 mod apply;
+mod apply_steps;
 mod group;
 mod keep;
 mod monitoring;
@@ -201,6 +202,7 @@ struct Kernel {
     applied: Arc<ArcSwap<Applied>>,
     /// Keys because of which the last apply restarts a path.
     changes: HashMap<String, Vec<String>>,
+    runs_first: Option<apply_steps::RunsFirst>,
     evict_within: Duration,
 }
 
@@ -296,7 +298,7 @@ impl TurnInputs {
             }
             Input::WorkerFailed { .. } => TurnInputs::Other("the failure of a worker"),
             Input::ServiceAction { .. } | Input::PassOn { .. } => TurnInputs::Other("a signal to a child"),
-            Input::Apply { .. } => TurnInputs::Other("a reload"),
+            Input::Apply { .. } | Input::ApplyStep(_) => TurnInputs::Other("an apply"),
             Input::ShutDown { .. } | Input::KillAll => TurnInputs::Other("the stop of everything"),
             Input::Activate { .. } | Input::Deactivate { .. } | Input::TermOver => {
                 TurnInputs::Other("a word of the cluster")
@@ -388,6 +390,7 @@ impl Kernel {
             plans: handle.plans,
             applied: handle.applied,
             changes: HashMap::new(),
+            runs_first: None,
             evict_within,
             block: Block::open(run.map(|run| run.join("generations"))),
             inbox,
@@ -505,6 +508,7 @@ impl Kernel {
             Input::WorkerEvent { generation, event } => self.hear_worker(generation, event),
             Input::WorkerFailed { actor, why } => self.worker_failed(actor, &why),
             Input::Apply { proposal, dry, who, answer } => self.apply(*proposal, dry, who, answer),
+            Input::ApplyStep(step) => self.apply_step(*step),
             Input::Activate { group, epoch } => self.activate_group(&group, epoch),
             Input::Deactivate { group, epoch, kill } => self.deactivate(&group, epoch, kill),
             Input::TermOver => self.term_over(),
@@ -531,6 +535,7 @@ impl Kernel {
         self.requests.asking = Some(who);
         self.trees.stop = self.trees.stop.max(Stop::Ordered);
         self.context.os.ending();
+        self.abandon_first();
         for tree in self.trees.running.clone() {
             self.ask(&self.engine.path(tree), Verb::StopTree);
         }
@@ -544,6 +549,7 @@ impl Kernel {
     }
 
     fn hear_worker(&mut self, generation: Gen, event: WorkerEvent) {
+        self.hear_first(generation, &event);
         let Some(live) = self.live.get_mut(&generation) else { return };
         match event {
             WorkerEvent::Started => self.tell(Event::Started { generation }),

@@ -17,6 +17,7 @@
 
 pub mod applied;
 pub mod apply;
+pub(crate) mod apply_first;
 mod block;
 pub(crate) mod branch;
 pub(crate) mod command;

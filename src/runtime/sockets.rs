@@ -2,7 +2,8 @@
 //!
 //! Between two generations, during a back-off, while a supervisor above restarts everything, who connects waits. When
 //! a person has stopped the child or something above it, when it is parked, done, or in no plan any more, nobody would
-//! ever accept: then its sockets are closed, and who connects is refused.
+//! ever accept: then its sockets are closed, and who connects is refused. The exception is a child that was parked by a failed
+//! apply: its clients wait for the rollback.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -42,8 +43,8 @@ pub(super) fn tidy<'k>(
 /// It runs, or will, as far as it and all supervisors above it are concerned.
 fn runs(engine: &Engine, table: &Table, id: PathId) -> bool {
     let Some(row) = engine.row(id) else { return false };
-    let down =
-        matches!(row.state, State::Parked | State::Done) || row.stopped_by_hand || table.has_done(&row);
+    let is_parked = row.state == State::Parked && !engine.has_failed_trial(id);
+    let down = is_parked || row.state == State::Done || row.stopped_by_hand || table.has_done(&row);
     match row.parent {
         _ if down => false,
         Some(parent) => runs(engine, table, parent),

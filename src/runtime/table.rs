@@ -143,10 +143,7 @@ impl Table {
     /// From now on by this plan.
     pub(super) fn commit(&mut self, renewal: Renewal) {
         let Renewal { plan, keys } = &renewal;
-        let is_mine = |path: &str| path.split('/').next() == Some(&*plan.tree.id);
-        self.supervisors.retain(|path, _| !is_mine(path));
-        self.after.retain(|path, _| !is_mine(path));
-        self.paths.iter_mut().filter(|(path, _)| is_mine(path)).for_each(|(_, path)| path.planned = false);
+        self.unplan(&plan.tree.id);
         for (worker, key) in plan.workers.iter().zip(keys) {
             let at = key.0 as usize;
             while self.workers.len() <= at {
@@ -165,6 +162,19 @@ impl Table {
             Some(old) => *old = renewal,
             None => self.plans.push(renewal),
         }
+    }
+
+    /// Takes out the plan of a tree.
+    pub(super) fn remove(&mut self, tree: &str) {
+        self.unplan(tree);
+        self.plans.retain(|old| *old.plan.tree.id != *tree);
+    }
+
+    fn unplan(&mut self, tree: &str) {
+        let is_mine = |path: &str| path.split('/').next() == Some(tree);
+        self.supervisors.retain(|path, _| !is_mine(path));
+        self.after.retain(|path, _| !is_mine(path));
+        self.paths.iter_mut().filter(|(path, _)| is_mine(path)).for_each(|(_, path)| path.planned = false);
     }
 
     /// Keeps nothing of earlier plans but what something runs by. A key of a path stays one: the engine may still have it for

@@ -232,6 +232,12 @@ pub const WORKER: &[Key] = &[
         "",
         "Program and arguments: a list, or one string split as a shell would, without a shell.",
     ),
+    key(
+        "apply_first",
+        Kind::Boolean,
+        "",
+        "A one-shot that an apply runs before it stops anything; a failure cancels the apply.",
+    ),
     key("command_on_restart", Kind::Command, "", "For every start of this run of the tree but the first."),
     key(
         "unit",

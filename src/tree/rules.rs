@@ -162,6 +162,7 @@ pub fn worker(vars: &mut Variables, own: &Table, settings: &Settings, oneshot: b
         }
     } else {
         refuse("runtime_max", "`runtime_max` is for one-shots only");
+        refuse("apply_first", "`apply_first` is for one-shots only");
     }
     if settings.boolean("significant")
         && !oneshot

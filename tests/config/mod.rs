@@ -1,5 +1,6 @@
 //! Tree files, settings and importers. These tests need only sh and Python.
 
+mod apply_keys;
 mod empty_variables;
 mod hints;
 mod import;

@@ -2,5 +2,6 @@
 
 mod alerts;
 mod api;
+mod deploy;
 mod top;
 mod vm;

@@ -123,7 +123,7 @@ fn a_changed_command_restarts_it_and_what_a_crash_of_it_would_drag_along() {
 }
 
 #[test]
-fn a_broken_file_or_another_tree_changes_nothing() {
+fn a_broken_file_or_a_renamed_tree_changes_nothing() {
     let bed = Bed::up(&tree("", &[sleeper("a", 1000)]));
     let before = running(&bed);
     bed.write("tree.toml", "id = \"t\"\n[[child]]\nid = \"a\"\ncomand = \"sleep 1\"\nrestart = \"often\"\n");
@@ -133,8 +133,8 @@ fn a_broken_file_or_another_tree_changes_nothing() {
     for expected in ["tree.toml:4:1: error", "tree.toml:5:", "nothing was changed"] {
         assert!(text.contains(expected), "{text}");
     }
-    bed.write("other.toml", "id = \"u\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1\"\n");
-    let out = bed.client(&["apply", "other.toml"]);
+    bed.write("tree.toml", "id = \"u\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1\"\n");
+    let out = bed.client(&["apply", "tree.toml"]);
     assert_eq!(out.status.code(), Some(64));
     assert!(String::from_utf8_lossy(&out.stderr).contains("no tree u runs here"));
     assert_eq!(running(&bed), before);

@@ -5,6 +5,7 @@ mod apply;
 mod availability;
 mod bad_input;
 mod chaos;
+mod deploy;
 mod health;
 mod many;
 pub mod notify;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use woodward_engine::adopt::{self, SavedChild, SavedState, SavedSupervisor, SavedWindow};
 use woodward_engine::effect::TreeEnd;
+use woodward_engine::trial::Trial;
 use woodward_engine::view::Hold;
 use woodward_engine::{Exit, Gen, Incident, Key, Reason, Time};
 
@@ -181,6 +182,9 @@ pub(in crate::runtime) struct SavedPath {
     /// Of an instance: name and value.
     #[serde(skip_serializing_if = "is_default")]
     pub(in crate::runtime) arguments: Vec<(String, String)>,
+    /// `None` unless an apply has started it recently.
+    #[serde(skip_serializing_if = "is_default")]
+    trial: Option<SavedTrial>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -320,6 +324,11 @@ mod nested {
     }
 }
 
+same! {
+    /// [`Trial`].
+    SavedTrial = Trial { None, Next, Starting, Probation, AlreadyRun }
+}
+
 impl SavedPath {
     /// As the engine saves it.
     pub(in crate::runtime) fn of(saved: adopt::SavedPath, arguments: Vec<(String, String)>) -> SavedPath {
@@ -338,7 +347,17 @@ impl SavedPath {
             window: (saved.window.len, saved.window.runs),
             child: saved.child.map(Into::into),
             arguments,
+            trial: None,
         }
+    }
+
+    /// Adds its trial, which the engine reports separately.
+    pub(in crate::runtime) fn with_trial(self, trial: Trial) -> SavedPath {
+        SavedPath { trial: (trial != Trial::None).then(|| trial.into()), ..self }
+    }
+
+    pub(in crate::runtime) fn trial(&self) -> Option<Trial> {
+        self.trial.map(Into::into)
     }
 
     /// The rest of the window was written before.

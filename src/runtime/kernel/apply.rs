@@ -4,15 +4,18 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
+use woodward_engine::trial::Trial;
 use woodward_engine::view::State;
 use woodward_engine::{Apply, Event, Gen, Key, Outlook, PathId, Prospect, Reply, Verb, spec};
 
 use super::super::Who;
-use super::super::apply::{Changed, Forecast, PathForecast, Proposal, Refused, Verdict, What};
+use super::super::apply::{
+    Changed, Forecast, Novelty, PathForecast, Proposal, Purpose, Refused, Verdict, What,
+};
 use super::super::groups::Happening;
 use super::super::running_plan::{RunningPlan, WorkerRef};
 use super::super::table::Renewal;
-use super::{Answer, Kernel};
+use super::{Answer, Kernel, Stop};
 use crate::os::clock;
 use crate::plan::diff::{self, Change, Effect};
 use crate::plan::{Plan, WorkerPlan};
@@ -21,7 +24,7 @@ use crate::record::format::is_within;
 use crate::tree::{self};
 
 /// Instances and the plans that they get.
-struct Instance {
+pub(super) struct Instance {
     path: String,
     key: Key,
     plan: WorkerPlan,
@@ -43,25 +46,30 @@ impl Kernel {
     }
 
     fn try_to_apply(&mut self, proposal: Proposal, dry: bool, who: Who) -> Verdict {
-        let Proposal { plan, source, options, set, first, .. } = proposal;
+        let Proposal { plan, source, options, set, purpose, novelty, already_run, .. } = proposal;
         let id = plan.tree.id.to_string();
+        let is_new = !self.plans.load().iter().any(|plan| *plan.tree.id == *id);
+        if is_new && self.trees.stop != Stop::No {
+            return Err(Refused::Closed);
+        }
         if self.is_group(&id) != plan.failover.is_some() {
             let why = "a tree does not get or lose its [failover] while it is run";
             return Err(Refused::Broken(format!("cannot apply {id}: {why}; nothing was changed")));
         }
-        let instances = self.instances_of(&plan)?;
+        let instances = self.instances_of(&plan, purpose)?;
         let running = Arc::new(RunningPlan::new((*plan).clone()));
-        let renewal = self.table.renew(running, |worker| self.must_start_anew(worker));
+        // A new key makes the engine retry what the last apply has parked, since the fix may be outside the tree file.
+        let is_retried = |worker: &WorkerRef| purpose != Purpose::Set && self.has_failed_trial(&worker.path);
+        let renewal = self.table.renew(running, |worker| self.must_start_anew(worker) || is_retried(worker));
         // Only whether the keys differ matters before it is done.
         let nobody = Key(u32::MAX);
         let changed = || instances.iter().filter(|instance| !instance.is_same);
         let apply = Apply { tree: renewal.tree(), instances: changed().map(|i| (i.key, nobody)).collect() };
-        let running = |id: &str| self.plans.load().iter().any(|plan| *plan.tree.id == *id);
         let prospects = match self.engine.foresee(&id, &apply) {
             Ok(prospects) => prospects,
+            Err(_) if is_new => self.engine.foresee_addition(apply.tree),
             // What follows from it follows where it runs.
             Err(_) if self.is_away(&id) => Vec::new(),
-            Err(_) if !running(&id) => return Err(Refused::Closed),
             Err(kind) => {
                 return Err(Refused::Broken(format!("cannot apply {id}: {kind:?}; nothing was changed")));
             }
@@ -71,8 +79,17 @@ impl Kernel {
             return Ok((forecast, None));
         }
         let mut applied = (*self.applied.load_full()).clone();
-        if first {
-            applied.remember();
+        // A release that never came up is not worth going back to: after several failed attempts an undo restores the last good one.
+        let follows_failure = purpose == Purpose::Files
+            && applied.can_undo(&id)
+            && forecast.paths.iter().any(|path| self.has_failed_trial(&path.path));
+        match novelty {
+            Novelty::First if !follows_failure => applied.remember(&id),
+            Novelty::First | Novelty::Further => applied.also_changes(&id),
+            Novelty::None => {}
+        }
+        if purpose == Purpose::Undo {
+            applied.mark_undone();
         }
         if let Some(set) = set {
             applied.put_set(&source.file, set);
@@ -87,7 +104,12 @@ impl Kernel {
         applied.keep()?;
         self.applied.store(Arc::new(applied));
         self.requests.asking = Some(who);
+        let started = plan.workers.iter().filter(|_| is_new).map(|worker| (worker.path.clone(), Trial::Next));
+        self.engine.expect_trials(
+            started.chain(already_run.into_iter().map(|path| (path, Trial::AlreadyRun))).collect(),
+        );
         let done = self.go_by(renewal, instances, &forecast);
+        self.engine.expect_trials(Vec::new());
         Ok((forecast, Some(done)))
     }
 
@@ -116,7 +138,8 @@ impl Kernel {
         }
         let plans = self.plans.load_full();
         let now = |old: &Arc<RunningPlan>| if *old.tree.id == *id { plan.clone() } else { old.clone() };
-        self.plans.store(Arc::new(plans.iter().map(now).collect()));
+        let is_new = !plans.iter().any(|old| old.tree.id == id);
+        self.plans.store(Arc::new(plans.iter().map(now).chain(is_new.then(|| plan.clone())).collect()));
         self.changes = forecast
             .paths
             .iter()
@@ -142,8 +165,11 @@ impl Kernel {
             return done;
         }
         let request = self.requests.enter(Answer::Plain(answer));
-        let apply = Apply { tree, instances: keys };
-        self.tell(Event::Request { id: request, path: id, verb: Verb::Apply(Box::new(apply)) });
+        let verb = match is_new {
+            true => Verb::AddTree(Box::new(tree)),
+            false => Verb::Apply(Box::new(Apply { tree, instances: keys })),
+        };
+        self.tell(Event::Request { id: request, path: id, verb });
         done
     }
 
@@ -181,6 +207,10 @@ impl Kernel {
         }
     }
 
+    fn has_failed_trial(&self, path: &str) -> bool {
+        self.engine.find(path).is_some_and(|id| self.engine.has_failed_trial(id))
+    }
+
     /// It is not ready yet, and waits for another condition.
     fn must_start_anew(&self, worker: &WorkerRef) -> bool {
         let row = self.engine.find(&worker.path).and_then(|id| self.engine.row(id));
@@ -191,7 +221,7 @@ impl Kernel {
     }
 
     /// Instances of pools with arguments of their own, made anew from the templates of this plan.
-    fn instances_of(&self, plan: &Plan) -> Result<Vec<Instance>, Refused> {
+    fn instances_of(&self, plan: &Plan, purpose: Purpose) -> Result<Vec<Instance>, Refused> {
         let templates: HashMap<&str, &WorkerPlan> =
             plan.workers.iter().map(|worker| (worker.path.as_str(), worker)).collect();
         let mut instances = Vec::new();
@@ -210,15 +240,23 @@ impl Kernel {
             };
             let plan = tree::instantiate(new, &entry.arguments)
                 .map_err(|why| Refused::Instance { path: path.clone(), why })?;
-            let is_same = diff::is_same(&entry.plan.whole(), &plan);
+            let is_retried = purpose != Purpose::Set && self.engine.has_failed_trial(row.path);
+            let is_same = !is_retried && diff::is_same(&entry.plan.whole(), &plan);
             instances.push(Instance { path, key, plan, is_same });
         }
         Ok(instances)
     }
 
-    fn forecast(&self, id: &str, plan: &Plan, instances: &[Instance], prospects: Vec<Prospect>) -> Forecast {
+    pub(super) fn forecast(
+        &self,
+        id: &str,
+        plan: &Plan,
+        instances: &[Instance],
+        prospects: Vec<Prospect>,
+    ) -> Forecast {
         let plans = self.plans.load();
         let old = plans.iter().find(|plan| *plan.tree.id == *id);
+        let head = old.map(|plan| plan.head());
         let old = old.map(|plan| plan.tree());
         let (before, after) = (old.as_ref().map(specs).unwrap_or_default(), specs(&plan.tree));
         let workers: HashMap<&str, &WorkerPlan> =
@@ -236,6 +274,11 @@ impl Kernel {
             }
             if let (Some(old), Some(new)) = (before.get(planned), after.get(planned)) {
                 changes.extend(spec_changes(old, new));
+            }
+            if let Some(old) = &head
+                && !workers.contains_key(planned)
+            {
+                changes.extend(diff::head(old, plan, planned));
             }
             let (what, with) = match prospect.what {
                 Outlook::Stays => (What::Stay, None),

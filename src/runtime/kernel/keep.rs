@@ -93,15 +93,17 @@ impl Kernel {
 
     fn note(&mut self, id: PathId) {
         match self.engine.saved(id) {
-            Some(saved) => self.unsaved.entry.paths.push(self.words(saved)),
+            Some(saved) => self.unsaved.entry.paths.push(self.words(saved, Some(id))),
             None => self.unsaved.is_gone(self.engine.path(id)),
         }
     }
 
-    fn words(&self, saved: woodward_engine::adopt::SavedPath) -> SavedPath {
+    fn words(&self, saved: woodward_engine::adopt::SavedPath, id: Option<PathId>) -> SavedPath {
+        let id = id.or_else(|| self.engine.find(&saved.path));
+        let trial = id.map(|id| self.engine.trial(id)).unwrap_or_default();
         let key = saved.child.as_ref().and_then(|child| child.key);
         let arguments = key.and_then(|key| self.table.worker(key)).map(|entry| entry.arguments.to_vec());
-        SavedPath::of(saved, arguments.unwrap_or_default())
+        SavedPath::of(saved, arguments.unwrap_or_default()).with_trial(trial)
     }
 
     /// Writes what has been noted.
@@ -172,7 +174,7 @@ impl Kernel {
         let all = Entry {
             generation: saved.last_generation.0,
             incident: saved.last_incident.0,
-            paths: saved.paths.into_iter().map(|saved| self.words(saved)).collect(),
+            paths: saved.paths.into_iter().map(|saved| self.words(saved, None)).collect(),
             gone: Vec::new(),
             annotations: self.annotations.take_changed(true),
             ends: self.trees.ends.iter().map(|(tree, how)| (tree.clone(), (*how).into())).collect(),

@@ -62,7 +62,9 @@ impl Kernel {
             last_incident: Incident(incident),
             paths: Vec::new(),
         };
+        let mut trials = Vec::new();
         for (path, kept) in paths {
+            trials.extend(kept.trial().map(|trial| (path.clone(), trial)));
             let mut key = None;
             if kept.is_instance() {
                 match self.make_again(&path, &kept.arguments) {
@@ -76,6 +78,7 @@ impl Kernel {
             }
             saved.paths.push(kept.restore(key));
         }
+        self.engine.expect_trials(trials);
         saved
     }
 
@@ -97,6 +100,7 @@ impl Kernel {
             found = rest;
             self.activate(tree, saved, of_it);
         }
+        self.engine.expect_trials(Vec::new());
         for found in found {
             self.live.remove(&found.generation);
             self.evict(&found.path, found.generation);

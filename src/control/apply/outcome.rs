@@ -1,0 +1,107 @@
+//! Checks the published view against the forecast of an apply. This is what exit code 0 of `apply` stands for.
+
+use woodward_engine::trial::MIN_UPTIME;
+
+use crate::control::waiting::{Cause, Rows, describe, next_change};
+use crate::os::clock;
+use crate::plan::Plan;
+use crate::record::format::from_rfc3339;
+use crate::runtime::apply::{Forecast, PathForecast, What};
+use crate::runtime::view::{Row, State, View};
+
+/// How far an apply has come.
+pub(super) enum Progress {
+    /// Everything that it starts is up.
+    Done,
+    /// The text completes the words "waiting for".
+    Waiting(String),
+    /// Waiting is pointless. `path` and `generation` identify the process whose output explains why.
+    Failed { why: String, path: String, generation: u64 },
+    /// The tree had given up before the apply, and the apply does not start it.
+    TreeDown(String),
+}
+
+/// What an apply has to achieve.
+pub(super) struct Expected<'a> {
+    /// The root, unless a cluster decides whether it runs here.
+    root: Option<&'a str>,
+    /// The paths that start or restart.
+    starting: Vec<&'a PathForecast>,
+    /// Later generations were started by this apply.
+    last_generation: u64,
+}
+
+impl<'a> Expected<'a> {
+    pub(super) fn new(forecast: &'a Forecast, plan: Option<&Plan>, last_generation: u64) -> Expected<'a> {
+        let starting = forecast.paths.iter().filter(|path| matches!(path.what, What::Restart | What::Start));
+        let root = plan.is_some_and(|plan| plan.failover.is_none()).then_some(&*forecast.tree);
+        Expected { root, starting: starting.collect(), last_generation }
+    }
+
+    /// `is_carried_out`: the engine has issued every stop and start that it can issue.
+    pub(super) fn progress(&self, view: &View, is_carried_out: bool) -> Progress {
+        let rows = Rows::new(view.rows());
+        let (mut waiting, mut blocked) = (None, None);
+        for expected in &self.starting {
+            // A temporary child that has finished has no row.
+            let Some(row) = rows.get(&expected.path) else { continue };
+            let is_new = row.generation > self.last_generation;
+            match (row.state, rows.cause(row)) {
+                (State::Parked | State::Backoff, _) if is_new || is_carried_out => {
+                    return self.failed(row, row);
+                }
+                (State::Up, _) if row.generation == expected.generation && !expected.supervisor => {
+                    blocked = blocked.or(Some((row, row)));
+                }
+                (State::Up, _) if !expected.supervisor && is_too_young(row) => {
+                    waiting = waiting.or_else(|| Some(format!("{} to stay up", row.path)));
+                }
+                (State::Up | State::Done, _) => {}
+                (State::Stopped, _)
+                    if is_new && row.exit.as_deref() == Some("exit 0") && !is_stopped_by_hand(row) => {}
+                (_, Cause::Moving(cause)) if cause.state != State::Backoff => {
+                    waiting = waiting.or_else(|| Some(next_change(cause)));
+                }
+                (_, Cause::Moving(cause) | Cause::Stuck(cause)) => {
+                    blocked =
+                        blocked.filter(|(row, cause): &(&Row, &Row)| row != cause).or(Some((row, cause)));
+                }
+            }
+        }
+        match (waiting, blocked, self.root.and_then(|root| rows.get(root))) {
+            (Some(what), ..) => Progress::Waiting(what),
+            _ if !is_carried_out => {
+                let busy = view.rows().find(|row| {
+                    row.strategy.is_none() && matches!(row.state, State::Starting | State::Stopping)
+                });
+                Progress::Waiting(busy.map_or_else(|| "the apply to finish".to_owned(), next_change))
+            }
+            (_, Some((row, cause)), _) => self.failed(row, cause),
+            (_, _, Some(root))
+                if matches!(root.state, State::Parked | State::Stopped) && !is_stopped_by_hand(root) =>
+            {
+                Progress::TreeDown(describe(root))
+            }
+            _ => Progress::Done,
+        }
+    }
+
+    fn failed(&self, row: &Row, cause: &Row) -> Progress {
+        let why = match row.state {
+            State::Up => format!("{} still runs the previous configuration", row.path),
+            _ if row.path == cause.path => describe(row),
+            _ => format!("{} cannot start because {}", row.path, describe(cause)),
+        };
+        Progress::Failed { why, path: cause.path.clone(), generation: cause.generation }
+    }
+}
+
+fn is_stopped_by_hand(row: &Row) -> bool {
+    row.reason.as_deref().is_some_and(|reason| reason.starts_with("stopped by"))
+}
+
+/// Returns whether an exit of this service would still count as a failed start.
+fn is_too_young(row: &Row) -> bool {
+    let uptime = from_rfc3339(&row.since).map(|since| clock::wall().abs_diff(since));
+    uptime.is_some_and(|uptime| u128::from(uptime) <= MIN_UPTIME.as_millis())
+}
