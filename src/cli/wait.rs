@@ -57,8 +57,22 @@ pub(super) struct Wait {
 impl Wait {
     /// Starts watching. `action` completes the words "cannot …", as in `restart web`.
     pub(super) fn start(action: &str, timeout: &Timeout) -> Wait {
+        let hint = "the operation is not cancelled; check its progress with woodward status";
+        Wait::start_with_hint(action, timeout, hint)
+    }
+
+    /// Starts watching a command that waits for `systemctl`.
+    pub(super) fn for_systemd(action: &str, timeout: &Timeout) -> Wait {
+        let hint = "systemctl list-jobs shows what systemd is still doing; then run the command again";
+        let wait = Wait::start_with_hint(action, timeout, hint);
+        wait.for_text("systemd");
+        wait
+    }
+
+    /// Like [`Wait::start`], with another hint for the timeout.
+    pub(super) fn start_with_hint(action: &str, timeout: &Timeout, hint: &'static str) -> Wait {
         let subject = Arc::new(Mutex::new(Some(Subject::Text(NO_ANSWER.to_owned()))));
-        let watcher = Watcher { action: action.to_owned(), subject: subject.clone() };
+        let watcher = Watcher { action: action.to_owned(), hint, subject: subject.clone() };
         let mut threads = Vec::new();
         if let Some(timeout) = timeout.timeout {
             let watcher = watcher.clone();
@@ -115,6 +129,7 @@ fn after(mut delay: Duration, mut action: impl FnMut() + Send + 'static) -> Send
 #[derive(Clone)]
 struct Watcher {
     action: String,
+    hint: &'static str,
     /// `None` when the command has finished waiting.
     subject: Arc<Mutex<Option<Subject>>>,
 }
@@ -140,7 +155,7 @@ impl Watcher {
         let Some(subject) = lock(&self.subject).clone() else { return };
         let why = format!("timed out after {} waiting for {}", span(timeout), subject.describe());
         let failure = Failure::new(Code::TryAgain, format!("cannot {}: {why}", self.action));
-        self.exit(&failure.hint("the operation is not cancelled; check its progress with woodward status"));
+        self.exit(&failure.hint(self.hint));
     }
 
     /// Exits the process, unless the command has finished in the meantime.

@@ -58,7 +58,8 @@ pub struct WaitArgs {
 impl WaitArgs {
     /// Starts the messages about waiting. The command reports its own timeout, unless a daemon or Pacemaker blocks it.
     fn watch(&self, action: &str) -> Wait {
-        Wait::start(action, &Timeout { timeout: Some(self.timeout + PROPAGATION_TIME) })
+        let timeout = Timeout { timeout: Some(self.timeout + PROPAGATION_TIME) };
+        Wait::start_with_hint(action, &timeout, "check the progress with woodward cluster status")
     }
 }
 

@@ -23,6 +23,7 @@ use super::install::{ending, free};
 use super::place::{Place, agreed};
 use super::summary::Report;
 use super::systemctl::{Manager, loaded};
+use crate::cli::wait::{Timeout, Wait};
 use crate::report::{self, Code, Failure, say};
 use crate::units::forecast::{Because, Fate, Forecast, Model, What, foresee};
 use crate::units::manifest::{self, File, Step};
@@ -47,6 +48,8 @@ pub struct Args {
     /// Also what was changed by hand
     #[arg(long)]
     force: bool,
+    #[command(flatten)]
+    timeout: Timeout,
     /// What happens as an array on standard output
     #[arg(long)]
     json: bool,
@@ -62,6 +65,7 @@ struct Consequence {
 
 /// Does it.
 pub fn run(args: &Args) -> Result<Code, Failure> {
+    let _wait = Wait::for_systemd("apply the units", &args.timeout);
     let rendered = args.asked.render()?;
     rendered.warnings.iter().for_each(say);
     if let Some(refused) = refused(&rendered, args.asked.strict) {

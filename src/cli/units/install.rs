@@ -8,6 +8,7 @@ use super::place::{Place, agreed};
 use super::search_path::shadowed;
 use super::summary::Report;
 use super::systemctl::{Manager, loaded};
+use crate::cli::wait::{Timeout, Wait};
 use crate::report::{self, Code, Failure};
 use crate::units::manifest::{self, Step, What};
 use crate::units::{Section, Unit};
@@ -32,6 +33,8 @@ pub struct Args {
     /// Also what was changed by hand
     #[arg(long)]
     force: bool,
+    #[command(flatten)]
+    timeout: Timeout,
     /// The report as an object on standard output
     #[arg(long)]
     json: bool,
@@ -39,6 +42,7 @@ pub struct Args {
 
 /// Does it.
 pub fn run(args: &Args) -> Result<Code, Failure> {
+    let _wait = Wait::for_systemd("install the units", &args.timeout);
     let rendered = args.asked.render()?;
     let mut report = Report::of(&rendered);
     let manager = Manager::new(rendered.options.scope, args.root.as_deref());

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use super::super::run::id_of;
 use super::place::{ANEW, Place, agreed};
 use super::systemctl::{Manager, loaded};
+use crate::cli::wait::{Timeout, Wait};
 use crate::report::{self, Code, Failure};
 use crate::units::{Scope, manifest};
 
@@ -27,10 +28,13 @@ pub struct Args {
     /// Remove what was changed by hand too
     #[arg(long)]
     force: bool,
+    #[command(flatten)]
+    timeout: Timeout,
 }
 
 /// Does it.
 pub fn run(args: &Args) -> Result<Code, Failure> {
+    let _wait = Wait::for_systemd("remove the units", &args.timeout);
     let scope = if args.user_scope { Scope::User } else { Scope::System };
     let manager = Manager::new(scope, args.root.as_deref());
     let dir = manager.directory()?;

@@ -77,17 +77,18 @@ impl Manager {
         if units.is_empty() { Ok(()) } else { self.tell(words, units).map(drop) }
     }
 
-    /// Returns when it has nothing left to do with these units, or after a minute: one that fails is started again and again.
+    /// Waits until systemd has no jobs left for these units. Fails after a minute, because a failing unit can be restarted for ever.
     pub fn settled(&self, units: &[&str]) -> Result<(), Failure> {
         let list = ["list-jobs", "--plain", "--full", "--no-legend", "--no-pager"];
         let is_one = |line: &str| line.split_whitespace().nth(1).is_some_and(|name| units.contains(&name));
         for _ in 0..600 {
             if !self.tell(&list, units.iter().copied())?.lines().any(is_one) {
-                break;
+                return Ok(());
             }
             std::thread::sleep(Duration::from_millis(100));
         }
-        Ok(())
+        let message = format!("cannot restart {}: systemd has not finished after a minute", units.join(", "));
+        Err(Failure::new(Code::TryAgain, message))
     }
 
     /// Makes it read its units anew, if it runs.
