@@ -24,6 +24,7 @@ pub mod embed;
 mod guard;
 #[cfg(feature = "full")]
 pub mod import;
+mod input;
 pub mod os;
 #[cfg(feature = "full")]
 mod pacemaker;

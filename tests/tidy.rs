@@ -6,10 +6,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The rooms of `src/`, each knowing only those before it. `engine`, `keeper` and `capi` are crates of their own.
-const ROOMS: [&str; 26] = [
+const ROOMS: [&str; 27] = [
     "engine",
     "keeper",
     "secrets",
+    "input",
     "diagnostic",
     "report",
     "plan",

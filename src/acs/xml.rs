@@ -10,9 +10,7 @@ use roxmltree::{Document, Error, Node, ParsingOptions};
 use super::text;
 use crate::diagnostic::Report;
 use crate::diagnostic::source::{FileId, Source, Span};
-
-/// Nodes of one file beyond which it is no record: entities that multiply.
-const MAX_NODES: u32 = 1_000_000;
+use crate::input::limits::{EXPANDED_SIZE, Exceeded, NESTING, NODES};
 
 /// Takes a file in. `None`: its bytes are no text; that is in the report.
 pub(super) fn open(report: &mut Report, name: &str, bytes: &[u8]) -> Option<FileId> {
@@ -31,7 +29,12 @@ pub(super) fn open(report: &mut Report, name: &str, bytes: &[u8]) -> Option<File
 
 /// Parses `text`, which is that of `file`. `None`: it is damaged; that is in the report.
 pub(super) fn parse<'a>(report: &mut Report, file: FileId, text: &'a str) -> Option<Document<'a>> {
-    let options = ParsingOptions { allow_dtd: true, nodes_limit: MAX_NODES, ..ParsingOptions::default() };
+    if let Err(exceeded) = check_size(text) {
+        report.error(span(file, 0, 1), exceeded);
+        return None;
+    }
+    let nodes_limit = u32::try_from(NODES.max).unwrap_or(u32::MAX);
+    let options = ParsingOptions { allow_dtd: true, nodes_limit, ..ParsingOptions::default() };
     match Document::parse_with_options(text, options) {
         Ok(document) => Some(document),
         Err(error) => {
@@ -41,6 +44,45 @@ pub(super) fn parse<'a>(report: &mut Report, file: FileId, text: &'a str) -> Opt
     }
 }
 
+/// Checks what the parser does not limit: it recurses into every element, and expands any number of entity references.
+fn check_size(text: &str) -> Result<(), Exceeded> {
+    /// The parser follows at most this many references from within one entity.
+    const INNER_REFERENCES: usize = 255;
+    let (mut depth, mut entity, mut rest) = (0, 0, text);
+    while let Some((_, markup)) = rest.split_once('<') {
+        let ends = [("!--", "-->"), ("![CDATA[", "]]>"), ("?", "?>")];
+        if let Some((_, end)) = ends.iter().find(|(start, _)| markup.starts_with(start)) {
+            rest = markup.split_once(end).map_or("", |(_, after)| after);
+            continue;
+        }
+        let mut quote = None;
+        let is_end = |c: char| {
+            match quote {
+                None if c == '"' || c == '\'' => quote = Some(c),
+                Some(open) if open == c => quote = None,
+                _ => {}
+            }
+            quote.is_none() && (c == '>' || c == '[')
+        };
+        let (tag, after) = markup.split_once(is_end).unwrap_or((markup, ""));
+        if tag.starts_with("!ENTITY") {
+            entity = entity.max(tag.len());
+            check_size(tag)?;
+        } else if tag.starts_with('/') {
+            depth = usize::saturating_sub(depth, 1);
+        } else if !tag.starts_with('!') && !tag.ends_with('/') {
+            NESTING.add(&mut depth, 1)?;
+        }
+        rest = after;
+    }
+    let nests = text
+        .split("<!ENTITY")
+        .skip(1)
+        .any(|after| after.split("]>").next().is_some_and(|value| value.contains('&')));
+    let per_reference = if nests { entity * INNER_REFERENCES } else { entity };
+    EXPANDED_SIZE.check(per_reference.saturating_mul(text.matches('&').count()))
+}
+
 fn damaged(report: &mut Report, file: FileId, text: &str, error: &Error) {
     let whole = error.to_string();
     let at_end = |report: &mut Report, message: &str| {
@@ -48,6 +90,7 @@ fn damaged(report: &mut Report, file: FileId, text: &str, error: &Error) {
         report.error(span(file, end.saturating_sub(1), end), message.to_owned());
     };
     match error {
+        Error::NodesLimitReached => at_end(report, &Exceeded(NODES).to_string()),
         Error::NoRootNode => at_end(report, "the file has no element"),
         Error::UnclosedRootNode => at_end(report, "the file ends inside an element"),
         Error::UnexpectedEndOfStream => at_end(report, "the file ends in the middle of something"),

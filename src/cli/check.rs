@@ -1,6 +1,5 @@
 //! `woodward check`: all errors of tree files, on standard output, so that editors can jump to them.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -8,6 +7,7 @@ use super::contain;
 use crate::daemon::capacity;
 use crate::daemon::trees::splits;
 use crate::diagnostic::{Diagnostic, Severity, encoding};
+use crate::input::{self, limits};
 use crate::plan::{Plan, failing, together};
 use crate::record::format;
 use crate::report::{self, Code, Failure};
@@ -99,7 +99,9 @@ fn remark(plan: &Plan, file: &Path) -> Option<String> {
     let (above, paths, after) = accounts.iter().take(MAX_ACCOUNTS).find_map(ends).filter(|_| services > 1)?;
     let whom = if paths.len() > 1 { format!("one service of {above}") } else { paths[0].clone() };
     let after = format::about(after);
-    let text = fs::read(file).ok().and_then(|bytes| encoding::decode(&bytes).ok()).unwrap_or_default();
+    let text = input::peek(file, limits::FILE_SIZE.max)
+        .and_then(|bytes| encoding::decode(&bytes).ok())
+        .unwrap_or_default();
     let heads = |line: &str| line.split('#').next().is_some_and(|head| head.trim() == "[defaults]");
     let has_defaults = text.lines().any(heads);
     let place = if has_defaults {

@@ -24,6 +24,7 @@ use super::check::summary;
 use super::differing::unified;
 use super::style::Style;
 use crate::acs::{self, Hand};
+use crate::input::{self, limits};
 use crate::report::{self, Code, Failure};
 use crate::tree;
 
@@ -83,8 +84,6 @@ struct AcsCdb {
 
 /// Name of a tree file in the directory of its host.
 const TREE: &str = "acs.toml";
-/// Directories of a database deeper than this are a loop of links.
-const MAX_DEPTH: usize = 64;
 
 /// Does it.
 pub fn run(args: Args) -> ExitCode {
@@ -239,7 +238,7 @@ fn there(dir: &Path) -> Result<BTreeMap<String, String>, Failure> {
     for entry in entries {
         let host = entry.map_err(|error| cannot("read", dir, &error))?.file_name();
         let file = dir.join(&host).join(TREE);
-        match fs::read(&file) {
+        match input::read(&file) {
             Ok(bytes) => {
                 let text = String::from_utf8_lossy(&bytes).into_owned();
                 there.insert(host.to_string_lossy().into_owned(), text);
@@ -280,21 +279,24 @@ fn write(dir: &Path, trees: &[(&String, &String)]) -> Result<(), Failure> {
 }
 
 fn cannot(what: &str, path: &Path, error: &io::Error) -> Failure {
-    let code =
-        if error.kind() == io::ErrorKind::PermissionDenied { Code::NotPermitted } else { Code::Failed };
+    let code = match error.kind() {
+        io::ErrorKind::PermissionDenied => Code::NotPermitted,
+        io::ErrorKind::FileTooLarge => Code::Config,
+        _ => Code::Failed,
+    };
     Failure::new(code, format!("cannot {what} {}: {error}", path.display()))
 }
 
 fn input(args: &AcsCdb) -> Result<acs::Input, Failure> {
     let maci = maci(&args.cdb)?;
-    let mut records = Vec::new();
-    collect(&maci, "", 0, &mut records)?;
+    let mut database = Database::default();
+    database.collect(&maci, "")?;
     let file = |path: &PathBuf| -> Result<acs::File, Failure> {
-        let bytes = fs::read(path).map_err(|error| cannot("read", path, &error))?;
+        let bytes = input::read(path).map_err(|error| cannot("read", path, &error))?;
         Ok(acs::File { path: String::new(), shown: path.display().to_string(), bytes })
     };
     Ok(acs::Input {
-        records,
+        records: database.records,
         project: args.project.as_ref().map(file).transpose()?,
         definition: args.services.as_ref().map(file).transpose()?,
     })
@@ -310,24 +312,46 @@ fn maci(cdb: &Path) -> Result<PathBuf, Failure> {
     })
 }
 
-/// All XML files below a directory; what begins with a dot belongs to somebody else.
-fn collect(dir: &Path, path: &str, depth: usize, records: &mut Vec<acs::File>) -> Result<(), Failure> {
-    if depth > MAX_DEPTH {
-        return Err(Failure::new(Code::Config, format!("cannot read {}: a loop of links", dir.display())));
-    }
-    for entry in fs::read_dir(dir).map_err(|error| cannot("read", dir, &error))? {
-        let name = entry.map_err(|error| cannot("read", dir, &error))?.file_name();
-        let Some(name) = name.to_str().filter(|name| !name.starts_with('.')) else { continue };
-        let (file, path) =
-            (dir.join(name), if path.is_empty() { name.to_owned() } else { format!("{path}/{name}") });
-        if file.is_dir() {
-            collect(&file, &path, depth + 1, records)?;
-        } else if name.ends_with(".xml") {
-            let bytes = fs::read(&file).map_err(|error| cannot("read", &file, &error))?;
-            records.push(acs::File { path, shown: file.display().to_string(), bytes });
+/// The records of a configuration database, while they are read.
+#[derive(Default)]
+struct Database {
+    records: Vec<acs::File>,
+    /// The directory that is being read and those above it, with symbolic links resolved.
+    directories: Vec<PathBuf>,
+    entries: usize,
+    bytes: usize,
+}
+
+impl Database {
+    /// Reads all XML files below a directory, except hidden ones.
+    fn collect(&mut self, dir: &Path, path: &str) -> Result<(), Failure> {
+        let too_much = |exceeded: limits::Exceeded| cannot("read", dir, &exceeded.into());
+        let resolved = input::resolved(dir);
+        if self.directories.contains(&resolved) {
+            return Err(Failure::new(
+                Code::Config,
+                format!("cannot read {}: a loop of links", dir.display()),
+            ));
         }
+        self.directories.push(resolved);
+        limits::NESTING.check(self.directories.len()).map_err(too_much)?;
+        let entries = input::list(dir).map_err(|error| cannot("read", dir, &error))?;
+        limits::CDB_ENTRIES.add(&mut self.entries, entries.len()).map_err(too_much)?;
+        for file in entries {
+            let name = file.file_name().and_then(|name| name.to_str());
+            let Some(name) = name.filter(|name| !name.starts_with('.')) else { continue };
+            let path = if path.is_empty() { name.to_owned() } else { format!("{path}/{name}") };
+            if file.is_dir() {
+                self.collect(&file, &path)?;
+            } else if name.ends_with(".xml") {
+                let bytes = input::read(&file).map_err(|error| cannot("read", &file, &error))?;
+                limits::TOTAL_FILE_SIZE.add(&mut self.bytes, bytes.len()).map_err(too_much)?;
+                self.records.push(acs::File { path, shown: file.display().to_string(), bytes });
+            }
+        }
+        self.directories.pop();
+        Ok(())
     }
-    Ok(())
 }
 
 #[cfg(test)]

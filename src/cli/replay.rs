@@ -78,7 +78,7 @@ fn asked_for_more() -> bool {
 
 fn read(file: &Path) -> Result<Replay, Failure> {
     let cannot = |why: String| Failure::new(Code::Config, format!("cannot replay {}: {why}", file.display()));
-    let text = std::fs::read_to_string(file).map_err(|error| match error.kind() {
+    let text = crate::input::read_recording(file).map_err(|error| match error.kind() {
         std::io::ErrorKind::NotFound => cannot("no such file".to_owned()),
         _ => cannot(error.to_string()),
     })?;

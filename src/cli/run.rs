@@ -157,7 +157,7 @@ pub(super) fn state_of(trees: &mut Trees, state: Option<&Path>) -> Result<PathBu
 /// The name of a tree, if it stands there as it is, without variables. The rest of the file may be spoilt: what runs by an
 /// earlier state of it is found by its name.
 pub(super) fn id_of(file: &Path) -> Option<String> {
-    let text = encoding::decode(&std::fs::read(file).ok()?).ok()?;
+    let text = encoding::decode(&crate::input::read(file).ok()?).ok()?;
     let (table, _) = toml::de::DeTable::parse_recoverable(&text);
     let (_, id) = table.get_ref().iter().find(|(key, _)| key.get_ref() == "id")?;
     id.get_ref().as_str().filter(|id| is_id(id)).map(str::to_owned)
@@ -170,8 +170,12 @@ fn is_id(text: &str) -> bool {
 
 /// The trees of this host.
 pub(super) fn installed(trees: &Path) -> Result<Vec<PathBuf>, Failure> {
-    let entries = std::fs::read_dir(trees).map(|all| all.flatten().map(|entry| entry.path()).collect());
-    let mut files: Vec<PathBuf> = entries.unwrap_or_default();
+    let mut files = match crate::input::list(trees) {
+        Err(error) if error.kind() == std::io::ErrorKind::TimedOut => {
+            return Err(Failure::new(Code::Config, format!("cannot read {}: {error}", trees.display())));
+        }
+        files => files.unwrap_or_default(),
+    };
     files.retain(|file| is_toml(file));
     files.sort();
     match files.is_empty() {

@@ -485,6 +485,9 @@ fn broken(error: hyper::Error) -> Miss {
 
 /// One request on a connection of its own; an answer that is no success becomes its [`Problem`].
 async fn send(method: Method, socket: &Path, uri: &str) -> Result<Response<Incoming>, Miss> {
+    if let Err(exceeded) = crate::input::limits::REQUEST_URL.check(uri.len()) {
+        return Err(Miss::Refused(Problem::new(64, format!("cannot send the request: {exceeded}"))));
+    }
     let stream = loop {
         match UnixStream::connect(socket).await {
             // It is there, and has not looked at its connections for long.

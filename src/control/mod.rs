@@ -51,6 +51,8 @@ pub mod message;
 #[cfg(feature = "full")]
 mod params;
 pub mod places;
+#[cfg(feature = "full")]
+pub(crate) mod request_size;
 pub mod resolve;
 #[cfg(feature = "full")]
 mod server;

@@ -115,6 +115,7 @@ fn router<H: DaemonApi>(daemon: H, server_config: ServerConfig) -> Router {
         .fallback(no_such_route)
         .method_not_allowed_fallback(wrong_method)
         .layer(middleware::from_fn_with_state(server.daemon.clone(), caught_up::<H>))
+        .layer(middleware::from_fn(super::request_size::limit))
         .layer(middleware::from_fn_with_state(group, let_in))
         .with_state(server)
 }

@@ -21,14 +21,13 @@ use super::bind::Unlink;
 use super::message::{Daemon, Problem, Up};
 use super::resolve;
 use super::upgrade::Upgrades;
+use crate::input::limits::SMALL_REQUEST;
 use crate::record::format::is_within;
 use crate::runtime::Handle;
 use crate::settings::Setting;
 
 /// A daemon that does not answer within this time is taken for hung; who does not ask is hung up on.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// A question is not longer.
-const MAX_REQUEST: usize = 8 * 1024;
 /// After a connection that could not be accepted.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -62,14 +61,16 @@ pub async fn serve(handle: Handle, listener: UnixListener, server_config: Server
 async fn converse(handle: &Handle, mut stream: tokio::net::UnixStream, group: Option<Gid>) -> io::Result<()> {
     let peer = stream.peer_cred()?;
     let mut asked = Vec::new();
-    while !asked.windows(4).any(|end| end == b"\r\n\r\n") && asked.len() < MAX_REQUEST {
+    while !asked.windows(4).any(|end| end == b"\r\n\r\n") && SMALL_REQUEST.check(asked.len()).is_ok() {
         if stream.read_buf(&mut asked).await? == 0 {
             break;
         }
     }
     let own = geteuid().as_raw();
     let may = peer.uid() == own || peer.uid() == 0 || group.is_some_and(|group| group.as_raw() == peer.gid());
-    let (status, body) = if may {
+    let (status, body) = if let Err(exceeded) = SMALL_REQUEST.check(asked.len()) {
+        refuse(431, Problem::new(64, format!("cannot accept the request: {exceeded}")))
+    } else if may {
         handle.caught_up().await;
         answer(handle, &String::from_utf8_lossy(&asked))
     } else {

@@ -15,6 +15,7 @@ use std::time::Duration;
 use nix::fcntl::OFlag;
 
 use crate::control::message::Problem;
+use crate::input::{READ_TIMEOUT, hang};
 use crate::os::{ExitStatus, Launch, Os, ProcessEvent, Program, Role, clock};
 use crate::plan::{Identity, KillMode, Stdin};
 use crate::report::{self, Code, Failure, end};
@@ -51,10 +52,16 @@ pub fn run(args: super::Args) -> ExitCode {
 /// Runs the trial of `file`: the open file if it may take over, else why not.
 pub async fn of(file: &Path, os: &Os) -> Result<Successor, Problem> {
     let cannot = |why: String| Problem::new(1, format!("cannot upgrade to {}: {why}", file.display()));
-    // Whoever opens a pipe waits for who writes to it, and this daemon waits for nobody.
-    let opened = OpenOptions::new().read(true).custom_flags(OFlag::O_NONBLOCK.bits()).open(file);
-    let opened = opened.map_err(|e| cannot(e.to_string()))?;
-    if !opened.metadata().is_ok_and(|file| file.is_file()) {
+    let path = file.to_owned();
+    let open = move || {
+        // Without this flag, opening a named pipe waits for a writer.
+        let opened = OpenOptions::new().read(true).custom_flags(OFlag::O_NONBLOCK.bits()).open(&path)?;
+        opened.metadata().map(|metadata| (metadata.is_file(), opened))
+    };
+    let opened = tokio::time::timeout(READ_TIMEOUT, hang::in_background("upgrade", &[file], open)).await;
+    let opened = opened.map_err(|_| cannot(hang::timed_out().to_string()))?;
+    let (is_file, opened) = opened.map_err(|e| cannot(e.to_string()))?;
+    if !is_file {
         return Err(cannot("it is no regular file".to_owned()).hint("nothing has changed"));
     }
     let (reader, writer) =

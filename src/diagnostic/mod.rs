@@ -15,6 +15,19 @@ pub(crate) use nearest::nearest;
 pub use source::Place;
 use source::{Sources, Span};
 
+use crate::input::limits::{self, Exceeded};
+
+/// A line that is longer than this is not quoted: every error in it would hold a copy.
+const MAX_EXCERPT: usize = 64 << 10;
+
+/// Returns the message of a TOML syntax error, with the parser's recursion limit named like woodward's own limits.
+pub(crate) fn toml_message(error: &toml::de::Error) -> String {
+    match error.message() {
+        message if message.contains("recurs") => Exceeded(limits::TOML_NESTING).to_string(),
+        message => message.to_owned(),
+    }
+}
+
 /// How bad it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Severity {
@@ -131,7 +144,7 @@ fn window(line: &str, column: usize) -> (String, usize) {
 }
 
 /// Everything found so far. The same thing at the same place is kept once.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Report {
     /// The files the places are in.
     pub sources: Sources,
@@ -140,6 +153,8 @@ pub struct Report {
     found: Vec<(Option<Span>, Diagnostic)>,
     seen: HashSet<(Option<Span>, String)>,
     again: Option<Diagnostic>,
+    errors: usize,
+    stopped: bool,
 }
 
 impl Report {
@@ -169,9 +184,21 @@ impl Report {
         self.add(severity, None, message.into())
     }
 
+    /// Reports an input that is over a limit, and stops the reading. Later diagnostics would be mere consequences, so
+    /// they are dropped.
+    pub(crate) fn exceeded(&mut self, span: Option<Span>, exceeded: Exceeded) {
+        self.add(Severity::Error, span, exceeded.to_string());
+        self.stopped = true;
+    }
+
+    /// Returns whether a limit is exceeded, so that the reader should do no further work.
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.stopped
+    }
+
     /// Errors so far.
     pub fn errors(&self) -> usize {
-        self.found.iter().filter(|(_, d)| d.severity == Severity::Error).count()
+        self.errors
     }
 
     /// All of it, file by file, in the order of the text.
@@ -182,12 +209,21 @@ impl Report {
 
     fn add(&mut self, severity: Severity, span: Option<Span>, message: String) -> &mut Diagnostic {
         let mut diagnostic = Diagnostic::new(severity, message);
-        if !self.seen.insert((span, diagnostic.message.clone())) {
+        if self.stopped || !self.seen.insert((span, diagnostic.message.clone())) {
+            return self.again.insert(diagnostic);
+        }
+        if severity == Severity::Error
+            && let Err(exceeded) = limits::ERRORS.add(&mut self.errors, 1)
+        {
+            self.stopped = true;
+            self.found.push((None, Diagnostic::new(severity, exceeded.to_string())));
             return self.again.insert(diagnostic);
         }
         if let Some(span) = span {
             diagnostic.place = Some(self.sources.place(span));
-            diagnostic.excerpt = (severity == Severity::Error).then(|| self.sources.line(span));
+            diagnostic.excerpt = (severity == Severity::Error)
+                .then(|| self.sources.line(span))
+                .filter(|(line, _)| line.len() <= MAX_EXCERPT);
         }
         self.found.push((span, diagnostic));
         let last = self.found.len() - 1;

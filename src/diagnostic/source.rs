@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::input::resolved;
+
 /// One file that was read; a file that is included twice is two.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FileId(pub u32);
@@ -40,12 +42,12 @@ pub struct Moved {
 impl Moved {
     /// The tree of this file will lie in the directory `to`.
     pub fn new(file: &Path, to: &Path) -> Moved {
-        Moved { from: itself(&directory(file)), to: to.to_path_buf() }
+        Moved { from: resolved(&directory(file)), to: to.to_path_buf() }
     }
 
     /// Where a file will lie.
     pub fn then(&self, path: &Path) -> PathBuf {
-        let itself = itself(path);
+        let itself = resolved(path);
         itself.strip_prefix(&self.from).map_or_else(|_| path.to_path_buf(), |rest| join(&self.to, rest))
     }
 
@@ -53,11 +55,6 @@ impl Moved {
     pub fn now(&self, path: &Path) -> PathBuf {
         path.strip_prefix(&self.to).map_or_else(|_| path.to_path_buf(), |rest| join(&self.from, rest))
     }
-}
-
-/// Links followed; as written if there is nothing.
-fn itself(path: &Path) -> PathBuf {
-    std::fs::canonicalize(path).unwrap_or_else(|_| path.to_path_buf())
 }
 
 /// Without a slash at the end if there is nothing to join.

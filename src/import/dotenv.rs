@@ -1,9 +1,10 @@
 //! Files with variables as compose and foreman read them: `NAME=value`, maybe behind `export`. Compose fills in variables,
 //! but for those between single quotes, and has comments behind a blank; to foreman all of that is text.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::interpolation;
+use crate::input::limits::EXPANDED_SIZE;
 
 /// A variable of a file.
 #[derive(Clone, Debug, PartialEq)]
@@ -17,6 +18,7 @@ pub struct Variable {
 /// The variables of a file in order, for compose; `environment` is known to `$NAME` in it.
 pub fn read(text: &str, environment: &BTreeMap<String, String>) -> Result<Vec<Variable>, String> {
     let mut all: Vec<Variable> = Vec::new();
+    let (mut known, mut expanded) = (environment.clone(), 0);
     let mut lines = text.lines().enumerate();
     while let Some((number, line)) = lines.next() {
         let line = line.trim_start();
@@ -38,20 +40,18 @@ pub fn read(text: &str, environment: &BTreeMap<String, String>) -> Result<Vec<Va
         if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c)) {
             return Err(wrong("no name of a variable before `=`"));
         }
-        let mut known = environment.clone();
-        known.extend(all.iter().map(|one| (one.name.clone(), one.value.clone())));
         let fill = |text: &str| interpolation::fill(text, &known, &mut Vec::new()).map_err(|why| wrong(&why));
         let (value, is_same) = match value.chars().next() {
             Some(quote @ ('"' | '\'')) => {
                 let mut rest = value[1..].to_owned();
+                let mut last_line = 0;
                 let end = loop {
-                    match closing(&rest, quote) {
-                        Some(end) => break end,
-                        None => match lines.next() {
-                            Some((_, more)) => rest = format!("{rest}\n{more}"),
-                            None => return Err(wrong("a quote is never closed")),
-                        },
+                    if let Some(end) = closing(&rest[last_line..], quote) {
+                        break last_line + end;
                     }
+                    let (_, more) = lines.next().ok_or_else(|| wrong("a quote is never closed"))?;
+                    last_line = rest.len() + 1;
+                    rest.extend(["\n", more]);
                 };
                 let inner = &rest[..end];
                 match quote {
@@ -65,9 +65,16 @@ pub fn read(text: &str, environment: &BTreeMap<String, String>) -> Result<Vec<Va
                 (filled, is_same)
             }
         };
-        all.retain(|known| known.name != name);
+        // The value is kept twice.
+        EXPANDED_SIZE.add(&mut expanded, 2 * value.len()).map_err(|exceeded| wrong(&exceeded.to_string()))?;
+        known.insert(name.to_owned(), value.clone());
         all.push(Variable { name: name.to_owned(), value, is_same_here: is_same && !has_colon });
     }
+    // The last assignment of a name counts.
+    let mut names = BTreeSet::new();
+    all.reverse();
+    all.retain(|variable| names.insert(variable.name.clone()));
+    all.reverse();
     Ok(all)
 }
 

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::input::limits::VALUE_SIZE;
+
 /// Fills in names; `value` knows them. `%%` is a percent sign; anything else behind one is an error, as it is there.
 pub fn percent(text: &str, value: &mut dyn FnMut(&str) -> Option<String>) -> Result<String, String> {
     let mut out = String::new();
@@ -19,35 +21,42 @@ pub fn percent(text: &str, value: &mut dyn FnMut(&str) -> Option<String>) -> Res
         let end = after.find(|c: char| c.is_ascii_alphabetic()).ok_or_else(bad)?;
         let (format, kind) = (&after[..end], &after[end..=end]);
         let value = value(name).ok_or_else(|| format!("%({name})s: no such name"))?;
+        VALUE_SIZE.check(width(format).unwrap_or(0))?;
         out.push_str(
             &formatted(&value, format, kind)
                 .ok_or_else(|| format!("%({name}){format}{kind}: no such format"))?,
         );
+        VALUE_SIZE.check(out.len())?;
         rest = &after[end + 1..];
     }
     out.push_str(rest);
+    VALUE_SIZE.check(out.len())?;
     Ok(out)
 }
 
-/// `02d`, `s`, `-5s`.
+const FLAGS: [char; 4] = ['-', '+', ' ', '#'];
+
+fn width(format: &str) -> Option<usize> {
+    let digits = format.trim_start_matches(FLAGS);
+    if digits.is_empty() { Some(0) } else { digits.parse().ok() }
+}
+
+/// `02d`, `s`, `-5s`. It pads by hand, because `format!` panics at a width over 65535.
 fn formatted(value: &str, format: &str, kind: &str) -> Option<String> {
-    let left = format.contains('-');
-    let digits = format.trim_start_matches(['-', '+', ' ', '#']);
-    let zeros = digits.starts_with('0');
-    let width: usize = if digits.is_empty() { 0 } else { digits.parse().ok()? };
-    match kind {
-        "d" | "i" | "u" => {
-            let number: i64 = value.parse().ok()?;
-            Some(match (left, zeros) {
-                (true, _) => format!("{number:<width$}"),
-                (false, true) => format!("{number:0width$}"),
-                (false, false) => format!("{number:width$}"),
-            })
-        }
-        "s" if left => Some(format!("{value:<width$}")),
-        "s" => Some(format!("{value:>width$}")),
-        _ => None,
-    }
+    let text = match kind {
+        "d" | "i" | "u" => value.parse::<i64>().ok()?.to_string(),
+        "s" => value.to_owned(),
+        _ => return None,
+    };
+    let missing = width(format)?.saturating_sub(text.chars().count());
+    Some(if format.contains('-') {
+        text + &" ".repeat(missing)
+    } else if kind != "s" && format.trim_start_matches(FLAGS).starts_with('0') {
+        let (sign, digits) = text.split_at(usize::from(text.starts_with('-')));
+        [sign, &"0".repeat(missing), digits].concat()
+    } else {
+        " ".repeat(missing) + &text
+    })
 }
 
 /// `A="x,y",B=z`: pairs of words with `=` between and something behind.

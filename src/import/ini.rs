@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::input::limits::{CHILDREN, ERRORS};
+
 /// A section of one file or several.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Section {
@@ -31,8 +33,14 @@ pub struct Entry {
 pub fn read(name: &str, file: usize, text: &str, sections: &mut Vec<Section>, wrong: &mut Vec<String>) {
     let (mut section, mut key) = (None, None::<String>);
     let mut indent = 0;
+    let mut positions: BTreeMap<String, usize> =
+        sections.iter().enumerate().map(|(at, section)| (section.name.clone(), at)).collect();
     for (number, line) in text.lines().enumerate() {
         let place = format!("{name}:{}", number + 1);
+        if let Err(exceeded) = ERRORS.check(wrong.len()).and(CHILDREN.check(sections.len())) {
+            wrong.push(format!("{place}: {exceeded}"));
+            return;
+        }
         let (code, commented) = uncommented(line);
         let value = code.trim();
         if value.is_empty() {
@@ -54,7 +62,7 @@ pub fn read(name: &str, file: usize, text: &str, sections: &mut Vec<Section>, wr
         if let Some(header) = value.strip_prefix('[').and_then(|rest| rest.rfind(']').map(|end| &rest[..end]))
         {
             key = None;
-            section = Some(sections.iter().position(|section| section.name == header).unwrap_or_else(|| {
+            section = Some(*positions.entry(header.to_owned()).or_insert_with(|| {
                 sections.push(Section { name: header.to_owned(), place, file, ..Section::default() });
                 sections.len() - 1
             }));

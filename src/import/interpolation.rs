@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::input::limits::{NESTING, VALUE_SIZE};
+
 /// Fills in variables; names of those that are not there and have no default are added to `missing`.
 pub fn fill(
     text: &str,
@@ -17,7 +19,7 @@ pub fn fill(
             out.push('$');
             rest = after;
         } else if let Some(after) = rest.strip_prefix('{') {
-            let end = end(after).ok_or_else(|| format!("`${{{after}`: it is never closed"))?;
+            let end = end(after)?.ok_or_else(|| format!("`${{{after}`: it is never closed"))?;
             out.push_str(&braced(&after[..end], known, missing)?);
             rest = &after[end + 1..];
         } else {
@@ -28,23 +30,25 @@ pub fn fill(
             }
             rest = &rest[end..];
         }
+        VALUE_SIZE.check(out.len())?;
     }
     out.push_str(rest);
+    VALUE_SIZE.check(out.len())?;
     Ok(out)
 }
 
 /// The brace that closes the first one, whatever is within.
-fn end(text: &str) -> Option<usize> {
-    let mut depth = 0;
-    text.char_indices().find_map(|(at, c)| {
+fn end(text: &str) -> Result<Option<usize>, String> {
+    let mut depth = 1;
+    for (at, c) in text.char_indices() {
         match c {
-            '{' => depth += 1,
-            '}' if depth == 0 => return Some(at),
+            '{' => NESTING.add(&mut depth, 1)?,
+            '}' if depth == 1 => return Ok(Some(at)),
             '}' => depth -= 1,
             _ => {}
         }
-        None
-    })
+    }
+    Ok(None)
 }
 
 fn name(text: &str) -> usize {

@@ -16,8 +16,9 @@ mod expansion;
 mod ini;
 mod interpolation;
 pub mod procfile;
+pub mod size;
 pub mod supervisord;
-pub mod text;
+mod text;
 
 use std::collections::BTreeMap;
 use std::fmt;

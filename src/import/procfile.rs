@@ -1,10 +1,12 @@
 //! A Procfile with its `.env`, as foreman runs it: one process of each type unless the formation says otherwise, ports in
 //! steps of 100 by type, everything through a shell. foreman ends all when one ends; a tree starts it again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+use super::size::Totals;
 use super::{Asked, Imported, Remark, dotenv};
+use crate::input::limits::CHILDREN;
 use crate::units::read::import::text::{Node, id, list, string, table};
 
 /// What foreman's flags say.
@@ -23,18 +25,19 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
     let shown = asked.file.display().to_string();
     let text = super::text::read(&asked.file).map_err(|why| vec![why])?;
     let (mut out, mut wrong) = (Imported::default(), Vec::new());
+    let too_much = |exceeded| vec![format!("{shown}: {exceeded}")];
     let mut types: Vec<(String, &str)> = Vec::new();
     for (number, line) in text.lines().enumerate() {
         let place = format!("{shown}:{}", number + 1);
         if line.trim().is_empty() || line.trim_start().starts_with('#') {
             continue;
         }
+        CHILDREN.check(types.len() + out.left.len() + 1).map_err(too_much)?;
         let named = |name: &str| {
             !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c))
         };
         match line.split_once(':').map(|(name, command)| (name, command.trim())) {
             Some((name, command)) if named(name) && !command.is_empty() => {
-                types.retain(|(known, _)| known != name);
                 types.push((name.to_owned(), command));
             }
             _ => out.left.push(Remark {
@@ -44,6 +47,11 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
             }),
         }
     }
+    // The last line of a name counts.
+    let mut names = BTreeSet::new();
+    types.reverse();
+    types.retain(|(name, _)| names.insert(name.clone()));
+    types.reverse();
     if types.is_empty() {
         wrong.push(format!("{shown}: there is no NAME: COMMAND in it"));
     }
@@ -62,6 +70,8 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
         wrong.push(why);
         BTreeMap::new()
     });
+    let mut totals = Totals::default();
+    totals.add_children(formation.values().map(|count| *count as usize).sum()).map_err(too_much)?;
     let first = variables.get("PORT").or_else(|| asked.environment.get("PORT"));
     let first = foreman.port.or_else(|| first?.trim().parse().ok()).unwrap_or(5000);
     for (at, (name, command)) in types.iter().enumerate() {
@@ -87,6 +97,7 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
                 "environment",
                 table([("PORT", string(&port.to_string())), ("PS", string(&format!("{name}.{number}")))]),
             );
+            totals.add_service(&node).map_err(too_much)?;
             root.children.push(node);
         }
     }

@@ -12,7 +12,9 @@ use std::path::{Path, PathBuf};
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit};
 
 use super::ini::{self, Entry, Section};
+use super::size::Totals;
 use super::{Asked, Ids, Imported, Remark, expansion, short, variable};
+use crate::input::limits::{CHILDREN, Exceeded};
 use crate::units::read::import::text::{Node, string, table};
 
 /// Sections that are about supervisord's own ways in, and what woodward has instead.
@@ -48,6 +50,7 @@ struct Reader<'a> {
     environment: BTreeMap<String, String>,
     out: Imported,
     wrong: Vec<String>,
+    totals: Totals,
 }
 
 /// Makes a tree of the file and of what it includes; else everything that is wrong.
@@ -59,9 +62,15 @@ pub fn import(asked: &Asked) -> Result<Imported, Vec<String>> {
         environment: BTreeMap::new(),
         out: Imported::default(),
         wrong: Vec::new(),
+        totals: Totals::default(),
     };
     reader.read(&asked.file);
     reader.include();
+    if let Err(exceeded) = reader.check_size() {
+        reader.refuse(&asked.file.display().to_string(), exceeded);
+        reader.wrong.dedup();
+        return Err(reader.wrong);
+    }
     reader.defaults();
     let root = reader.root();
     match reader.wrong.is_empty() {
@@ -72,7 +81,7 @@ pub fn import(asked: &Asked) -> Result<Imported, Vec<String>> {
 
 impl Reader<'_> {
     fn read(&mut self, path: &Path) {
-        match super::text::read(path) {
+        match self.totals.read(path) {
             Ok(text) => {
                 let absolute = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
                 let name = path.display().to_string();
@@ -105,6 +114,20 @@ impl Reader<'_> {
             }
             found.iter().for_each(|file| self.read(file));
         }
+    }
+
+    /// Checks the number of processes, and the size of the copies of `[DEFAULT]`, before either is made.
+    fn check_size(&mut self) -> Result<(), Exceeded> {
+        let defaults = self.section("DEFAULT").map(|section| section.keys.clone()).unwrap_or_default();
+        let size = |(key, entry): (&String, &Entry)| size_of::<Entry>() + key.len() + entry.value.len();
+        let copied = defaults.iter().map(size).sum();
+        let mut processes = 0;
+        for section in self.sections.iter().filter(|section| section.name.starts_with("program:")) {
+            let count = section.keys.get("numprocs").or(defaults.get("numprocs"));
+            CHILDREN.add(&mut processes, count.and_then(|count| count.value.parse().ok()).unwrap_or(1))?;
+            self.totals.add_text(copied)?;
+        }
+        Ok(())
     }
 
     /// What `[DEFAULT]` says holds in every section that does not say it itself.

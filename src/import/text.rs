@@ -5,8 +5,8 @@ use std::path::Path;
 /// The text of a file, or why it cannot be read.
 pub fn read(path: &Path) -> Result<String, String> {
     let name = path.display();
-    let bytes =
-        std::fs::read(path).map_err(|error| format!("cannot read {name}: {}", crate::tree::plain(&error)))?;
+    let bytes = crate::input::read(path)
+        .map_err(|error| format!("cannot read {name}: {}", crate::tree::plain(&error)))?;
     decode(&bytes).map_err(|why| format!("cannot read {name}: {why}"))
 }
 

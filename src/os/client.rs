@@ -13,7 +13,7 @@ use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
@@ -48,6 +48,7 @@ pub(super) struct Client {
     pub exe: Option<Arc<OwnedFd>>,
     pub state: Mutex<Table>,
     pub inbox: mpsc::UnboundedSender<Local>,
+    pub runtime: tokio::runtime::Handle,
     pub found: Vec<Found>,
     /// Where each path is in it.
     found_at: HashMap<Arc<str>, usize>,
@@ -81,6 +82,8 @@ pub(super) enum Local {
     Uncommanded(Arc<str>, u64),
     /// What was left of the generation before is gone.
     Launch(Launch),
+    /// The file systems that a start has waited for have responded.
+    Prepared(Arc<str>, u64, Role, Result<PathBuf, SpawnError>),
     /// Somebody wants to know.
     Call(Box<dyn FnOnce() + Send>),
 }
@@ -180,6 +183,7 @@ impl Client {
             exe: hosted::can_be_staged().then(own_program).transpose()?,
             state: Mutex::new(table),
             inbox,
+            runtime: tokio::runtime::Handle::current(),
             found_at: found.iter().enumerate().map(|(at, found)| (found.path.clone(), at)).collect(),
             found,
             alone,
@@ -703,6 +707,7 @@ impl Client {
                 }
             }
             Local::Launch(launch) => self.launch(launch),
+            Local::Prepared(path, generation, role, file) => self.prepared(&path, generation, role, file),
             Local::Call(done) => done(),
         }
     }

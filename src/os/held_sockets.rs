@@ -19,7 +19,7 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -37,26 +37,31 @@ use super::client::Client;
 use super::process_tree::{self, MARK};
 use super::socket::Descriptor;
 use super::{Os, Program, SpawnError};
-use super::{holders, program};
+use super::{holders, prepare, program};
+use crate::input::hang;
 use crate::plan::{Address, Identity, Listen};
 
 /// In front of the names of what is no listening socket of a service.
 const OWN: char = '@';
+/// Creating and removing a socket file share this purpose, so that they never overlap.
+const SOCKET_FILE: &str = "socket file";
 
 /// Sockets that are open, by name.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct HeldSockets {
-    open: Mutex<HashMap<Box<str>, Arc<OwnedFd>>>,
+    open: Arc<Mutex<ByName>>,
 }
+
+type ByName = HashMap<Box<str>, Arc<OwnedFd>>;
 
 impl HeldSockets {
     /// With what the keeper held.
     pub fn of(found: Vec<(String, OwnedFd)>) -> HeldSockets {
         let open = found.into_iter().map(|(name, fd)| (name.into(), Arc::new(fd))).collect();
-        HeldSockets { open: Mutex::new(open) }
+        HeldSockets { open: Arc::new(Mutex::new(open)) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<Box<str>, Arc<OwnedFd>>> {
+    fn lock(&self) -> MutexGuard<'_, ByName> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -69,6 +74,32 @@ impl Os {
             program::make_directories(&program.directories, &program.identity)?;
         }
         sockets.iter().map(|socket| self.client.socket(&program.path, socket)).collect()
+    }
+
+    /// Like [`Os::sockets`], but a file system that hangs delays only the returned future.
+    pub(crate) async fn open_sockets_of(
+        self,
+        program: Arc<Program>,
+        sockets: Vec<Listen>,
+    ) -> Result<Vec<Arc<OwnedFd>>, SpawnError> {
+        prepare::make_directories(&program).await?;
+        let mut open = Vec::new();
+        for socket in &sockets {
+            open.push(match &socket.address {
+                Address::Unix(file) if !hang::is_safe(file) => {
+                    let (client, path, socket) = (self.client.clone(), program.path.clone(), socket.clone());
+                    hang::in_background(SOCKET_FILE, &[file], move || client.socket(&path, &socket)).await?
+                }
+                _ => self.client.socket(&program.path, socket)?,
+            });
+        }
+        Ok(open)
+    }
+
+    /// Returns those of the given sockets that are open.
+    pub(crate) fn sockets_if_open(&self, sockets: &[Listen]) -> Vec<Arc<OwnedFd>> {
+        let open = self.client.held_sockets.lock();
+        sockets.iter().filter_map(|socket| open.get(&*socket.key()).cloned()).collect()
     }
 
     /// Looks for sockets that should be open in the process of a generation that was found running: its keeper may
@@ -97,7 +128,7 @@ impl Os {
 
     /// Closes it in the keeper too, if there is one.
     pub fn drop_kept(&self, name: &str) {
-        self.client.close_socket(&format!("{OWN}{name}"));
+        self.client.release_socket(&format!("{OWN}{name}"));
     }
 
     /// Closes a socket, here and in the keeper; the file of a unix socket is removed. Who connects from now
@@ -144,10 +175,15 @@ impl Client {
     fn socket(&self, path: &str, wanted: &Listen) -> Result<Arc<OwnedFd>, SpawnError> {
         let name = wanted.key();
         let step = |source| SpawnError::Step { step: format!("socket {}", name), source };
-        let mut open = self.held_sockets.lock();
-        if let Some(socket) = open.get(&*name).filter(|_| !wanted.is_removed()) {
-            dress(socket, wanted).map_err(step)?;
-            return Ok(socket.clone());
+        // The file system calls below may hang, so they hold neither the lock nor the socket, which a stop has to close.
+        let held = || self.held_sockets.lock().get(&*name).cloned();
+        let is_held = held().is_some();
+        if is_held && !wanted.is_removed() {
+            set_access(wanted).map_err(step)?;
+            if let Some(socket) = held() {
+                set_backlog(&socket, wanted).map_err(step)?;
+                return Ok(socket);
+            }
         }
         let socket = match make(wanted) {
             Err(taken) if taken.raw_os_error() == Some(libc::EADDRINUSE) => {
@@ -156,7 +192,7 @@ impl Client {
                 let socket = inherited.find(|socket| is_bound(socket, &wanted.address));
                 let socket =
                     socket.ok_or_else(|| step(who_has(&wanted.address, taken, &alone, holders::LIMIT)))?;
-                dress(&socket, wanted).map_err(step)?;
+                set_access(wanted).and_then(|()| set_backlog(&socket, wanted)).map_err(step)?;
                 socket
             }
             made => made.map_err(step)?,
@@ -164,7 +200,7 @@ impl Client {
         let socket = Arc::new(socket);
         let order = Order::Put { name: name.as_bytes() };
         self.order(&mut self.lock(), &order, vec![Descriptor::Shared(socket.clone())]);
-        open.insert(name.into(), socket.clone());
+        self.held_sockets.lock().insert(name.into(), socket.clone());
         Ok(socket)
     }
 
@@ -184,14 +220,28 @@ impl Client {
         alone.iter().filter(is_its).flat_map(Group::all_processes).collect()
     }
 
-    fn close_socket(&self, name: &str) {
-        if self.held_sockets.lock().remove(name).is_none() {
-            return;
-        }
+    /// Closes a descriptor here and in the keeper. Returns the socket file that is left to remove, if any.
+    fn release_socket(&self, name: &str) -> Option<PathBuf> {
+        self.held_sockets.lock().remove(name)?;
         self.order(&mut self.lock(), &Order::Drop { name: name.as_bytes() }, Vec::new());
-        if let Some(file) = name.strip_prefix(Listen::UNIX) {
-            // Somebody may have been faster.
-            let _ = fs::remove_file(file);
+        name.strip_prefix(Listen::UNIX).map(PathBuf::from)
+    }
+
+    fn close_socket(&self, name: &str) {
+        let Some(file) = self.release_socket(name) else { return };
+        let (held, name, its_file) = (self.held_sockets.clone(), name.to_owned(), file.clone());
+        let remove = move || {
+            // The socket may have been opened again while this call waited for its turn.
+            if !held.lock().contains_key(&*name) {
+                let _ = fs::remove_file(&its_file);
+            }
+        };
+        if hang::is_safe(&file) {
+            return remove();
+        }
+        let removal = async move { hang::in_background(SOCKET_FILE, &[&file], remove).await };
+        if let Err(unfinished) = hang::try_now(removal) {
+            self.runtime.spawn(unfinished);
         }
     }
 
@@ -219,7 +269,10 @@ impl Client {
     /// Nothing will listen any more.
     pub fn close_sockets(&self) {
         let names: Vec<Box<str>> = self.held_sockets.lock().keys().cloned().collect();
-        names.iter().for_each(|name| self.close_socket(name));
+        for file in names.iter().filter_map(|name| self.release_socket(name)) {
+            // The daemon is about to exit, so a background call might not finish.
+            let _ = hang::within(&file, hang::CHECK_TIMEOUT, |file| fs::remove_file(file));
+        }
     }
 }
 
@@ -296,7 +349,7 @@ fn make(wanted: &Listen) -> io::Result<OwnedFd> {
         Address::Datagram(text) => Ok(bound(parse(text)?, UdpSocket::bind)?.into()),
         Address::Unix(file) => {
             let socket = unix(file, wanted.mode)?;
-            dress(&socket, wanted)?;
+            set_access(wanted)?;
             listen(&socket, backlog(wanted)?)?;
             Ok(socket)
         }
@@ -359,26 +412,22 @@ fn is_served(address: &UnixAddr) -> io::Result<bool> {
     Ok(matches!(answer, Ok(()) | Err(Errno::EAGAIN | Errno::EPROTOTYPE)))
 }
 
-/// Mode and owner of a unix socket's file, as the plan has them now.
-fn dress(socket: &OwnedFd, wanted: &Listen) -> io::Result<()> {
-    match &wanted.address {
-        Address::Unix(file) => {
-            fs::set_permissions(file, Permissions::from_mode(wanted.mode))?;
-            if wanted.user.is_some() || wanted.group.is_some() {
-                let identity = Identity {
-                    user: wanted.user.clone(),
-                    group: wanted.group.clone(),
-                    ..Identity::default()
-                };
-                let ids = program::ids(&identity).map_err(io::Error::other)?;
-                if let Some(ids) = ids {
-                    std::os::unix::fs::chown(file, Some(ids.uid), Some(ids.gid))?;
-                }
-            }
-            Ok(())
-        }
+/// Sets the mode and owner of a unix socket's file to the current plan's.
+fn set_access(wanted: &Listen) -> io::Result<()> {
+    let Address::Unix(file) = &wanted.address else { return Ok(()) };
+    fs::set_permissions(file, Permissions::from_mode(wanted.mode))?;
+    let identity = Identity { user: wanted.user.clone(), group: wanted.group.clone(), ..Identity::default() };
+    match program::ids(&identity).map_err(io::Error::other)? {
+        Some(ids) => std::os::unix::fs::chown(file, Some(ids.uid), Some(ids.gid)),
+        None => Ok(()),
+    }
+}
+
+/// Sets the backlog of a TCP socket to the current plan's.
+fn set_backlog(socket: &OwnedFd, wanted: &Listen) -> io::Result<()> {
+    match wanted.address {
         Address::Stream(_) => Ok(listen(socket, backlog(wanted)?)?),
-        Address::Datagram(_) => Ok(()),
+        Address::Unix(_) | Address::Datagram(_) => Ok(()),
     }
 }
 

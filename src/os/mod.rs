@@ -25,6 +25,7 @@ pub mod net;
 pub mod notify;
 mod orders;
 pub mod pipe;
+mod prepare;
 pub mod pressure;
 mod process_list;
 mod process_tree;
@@ -157,6 +158,12 @@ impl Os {
     /// only grow. Directories are made, names of users looked up, the program searched here, each time.
     pub fn launch(&self, launch: Launch) {
         self.client.launch(launch);
+    }
+
+    /// Withdraws the start of a main process that still waits for a file system; its sink is never called. Returns
+    /// whether there was such a start.
+    pub(crate) fn withdraw_start(&self, path: &str, generation: u64) -> bool {
+        self.client.withdraw_start(path, generation)
     }
 
     /// How many more starts may be asked for until the keeper has answered some. More are taken, too, and each of them has

@@ -97,7 +97,7 @@ impl Client {
     }
 
     /// See [`super::Os::launch`].
-    pub fn launch(&self, mut launch: Launch) {
+    pub fn launch(&self, launch: Launch) {
         if let Some(left) = self.left_of_former(&launch) {
             let inbox = self.inbox.clone();
             tokio::spawn(async move {
@@ -106,7 +106,12 @@ impl Client {
             });
             return;
         }
-        if let Err(error) = self.spawn(&mut launch) {
+        self.prepare(launch);
+    }
+
+    /// Hands a start to the keeper, or reports why it has failed.
+    pub fn launch_prepared(&self, mut launch: Launch, file: Result<PathBuf, SpawnError>) {
+        if let Err(error) = file.and_then(|file| self.spawn(&mut launch, file)) {
             let mut table = self.lock();
             if let (Role::Helper(_), Some(slot)) =
                 (launch.role, table.find(&launch.program.path, launch.role))
@@ -128,12 +133,10 @@ impl Client {
     }
 
     /// Everything that can fail here; takes the sink if nothing does.
-    fn spawn(&self, launch: &mut Launch) -> Result<(), SpawnError> {
+    fn spawn(&self, launch: &mut Launch, file: PathBuf) -> Result<(), SpawnError> {
         let step = |step: &str, source: io::Error| SpawnError::Step { step: step.to_owned(), source };
         let Launch { program, generation, role, additions, output, descriptors, kill, sink } = launch;
         let (generation, role) = (*generation, *role);
-        let file = program::search(program)?;
-        program::make_directories(&program.directories, &program.identity)?;
         let mut locked = self.lock();
         let table = &mut *locked;
         let slot = table.slot(&program.path, role);
@@ -354,6 +357,7 @@ impl Client {
     /// See [`super::Os::signal`].
     pub fn signal(&self, path: &str, generation: u64, role: Role, signal: i32, scope: Scope) {
         let mut table = self.lock();
+        self.cancel_waiting(&mut table, path, generation, Some(role));
         let child = table.children.get_mut(path).filter(|c| c.generation == generation);
         let Some(child) = child else { return };
         child.asked |= scope == Scope::All;
@@ -389,6 +393,7 @@ impl Client {
     /// See [`super::Os::kill`].
     pub fn kill(&self, path: &str, generation: u64) {
         let mut table = self.lock();
+        self.cancel_waiting(&mut table, path, generation, None);
         self.know(&mut table, path, generation);
         let Some(child) = table.children.get(path).filter(|c| c.generation == generation) else { return };
         let everything = child.kill != KillMode::Process;
@@ -457,6 +462,7 @@ impl Client {
     /// See [`super::Os::over`].
     pub fn over(&self, path: &str, generation: u64) {
         let mut table = self.lock();
+        self.cancel_waiting(&mut table, path, generation, None);
         let Table { remover, children, .. } = &mut *table;
         if let (Some(remover), Some(child)) = (remover, children.get_mut(path))
             && child.generation == generation
@@ -487,6 +493,7 @@ impl Client {
     /// See [`super::Os::clear`].
     pub fn clear(&self, path: &str, generation: u64, done: Box<dyn FnOnce() + Send>) {
         let mut table = self.lock();
+        self.cancel_waiting(&mut table, path, generation, None);
         self.know(&mut table, path, generation);
         let left = match table.children.get(path).filter(|child| child.generation == generation) {
             Some(child) if child.kill == KillMode::Process => {

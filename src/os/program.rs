@@ -2,7 +2,7 @@
 //! numbers, directories are made. And back: from the step that failed to an error a person understands.
 
 use std::fs;
-use std::io::{self, Read};
+use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -13,21 +13,29 @@ use woodward_keeper::wire::KILLED_ON_ENTRY;
 
 use super::{Program, SpawnError};
 use crate::diagnostic::encoding;
+use crate::input;
 use crate::plan::accounts::{self, User};
-use crate::plan::programs::{self, DEFAULT_PATH, Executor, Missing};
+use crate::plan::programs::{self, DEFAULT_PATH, Executor, Missing, Stat};
 use crate::plan::{Bound, Identity, Resource, Stdin};
 
-/// The file to execute, as its user finds it. With a slash in it: as written, and the kernel decides.
-pub(super) fn search(program: &Program) -> Result<PathBuf, SpawnError> {
+/// Returns the directories in which the program is searched.
+pub(super) fn search_path(program: &Program) -> &str {
+    program.environment.iter().find(|(name, _)| name == "PATH").map_or(DEFAULT_PATH, |(_, value)| value)
+}
+
+/// Returns the file to execute, as its user finds it. A name with a slash is returned as written. `None`: `stat` got no
+/// answer from a file system.
+pub(super) fn search(program: &Program, stat: Stat) -> Result<Option<PathBuf>, SpawnError> {
     let name = program.command.first().map_or("", String::as_str);
     if name.contains('/') {
-        return Ok(encoding::to_path(name));
+        return Ok(Some(encoding::to_path(name)));
     }
-    let path = program.environment.iter().find(|(n, _)| n == "PATH").map_or(DEFAULT_PATH, |(_, value)| value);
+    let path = search_path(program);
     let base = program.working_directory.as_deref().unwrap_or(Path::new(""));
     let ids = if program.identity.user.is_some() { ids(&program.identity)? } else { None };
     let by = ids.map(|ids| Executor { uid: ids.uid, groups: ids.groups });
-    programs::search(name, path, base, by.as_ref()).map_err(|missing| match missing {
+    let found = programs::search_with(name, path, base, by.as_ref(), stat).ok();
+    found.transpose().map_err(|missing| match missing {
         Missing::Refused => SpawnError::NotExecutable { program: name.to_owned() },
         Missing::Unknown => {
             SpawnError::NotFound { program: name.to_owned(), searched: format!("PATH ({path})") }
@@ -289,8 +297,8 @@ pub(super) fn explain(attempt: &Attempt, step: u8, errno: i32) -> SpawnError {
         }
         Some(Step::Execute) => {
             let whole = directory.join(&attempt.file);
-            match (errno, interpreter(&whole)) {
-                (libc::ENOENT, Some(interpreter)) if whole.exists() => {
+            match (errno, (errno == libc::ENOENT).then(|| interpreter(&whole)).flatten()) {
+                (_, Some(interpreter)) => {
                     return SpawnError::NoInterpreter { program: name, interpreter };
                 }
                 (libc::ENOENT | libc::ENOTDIR, _) => {
@@ -322,8 +330,7 @@ pub(super) fn explain(attempt: &Attempt, step: u8, errno: i32) -> SpawnError {
 
 /// From the first line of a script, or the loader an ELF file asks for.
 fn interpreter(file: &Path) -> Option<String> {
-    let mut start = Vec::new();
-    fs::File::open(file).ok()?.take(4096).read_to_end(&mut start).ok()?;
+    let start = input::peek(file, 4096)?;
     match start.strip_prefix(b"#!") {
         Some(rest) => {
             let line = std::str::from_utf8(rest.split(|&byte| byte == b'\n').next()?).ok()?;

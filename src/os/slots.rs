@@ -8,6 +8,7 @@ use woodward_engine::Time;
 use woodward_keeper::wire::{self, Message, State};
 
 use super::cgroup::{Group, MADE_FOR};
+use super::prepare::Waiting;
 use super::program::Attempt;
 use super::remover::Remover;
 use super::socket::Descriptor;
@@ -29,6 +30,8 @@ pub(super) struct Table {
     pub children: HashMap<Arc<str>, Box<Child>>,
     /// Of generations that an earlier daemon has started, until somebody asks for them.
     pub found_groups: HashMap<Arc<str>, Group>,
+    /// Starts that wait for a file system, by path.
+    pub waiting: HashMap<Arc<str>, Vec<Waiting>>,
     /// Orders that go with the next ones, as long as it is corked.
     pub message: Message,
     /// Shared by all starts of which the keeper has not said yet how they went.

@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use super::command_line;
+use crate::input::{self, limits};
 
 /// One that does, and what to write instead.
 struct Daemon {
@@ -99,7 +100,11 @@ fn nginx(arguments: &[String]) -> bool {
         directives.any(|directive| directive.split_whitespace().eq(["daemon", "off"]))
     };
     let stated = after("-g").is_some_and(|given| stays(given));
-    !only_asks && !stated && std::fs::read_to_string(file).is_ok_and(|text| !stays(&text))
+    !only_asks && !stated && configuration(file).is_some_and(|text| !stays(&text))
+}
+
+fn configuration(file: &str) -> Option<String> {
+    String::from_utf8(input::peek(Path::new(file), limits::FILE_SIZE.max)?).ok()
 }
 
 /// Only if its arguments or its configuration say so.
@@ -108,7 +113,7 @@ fn redis(arguments: &[String]) -> bool {
         return given == "yes";
     }
     let file = arguments.first().filter(|file| !file.starts_with('-'));
-    let text = file.and_then(|file| std::fs::read_to_string(file).ok()).unwrap_or_default();
+    let text = file.and_then(|file| configuration(file)).unwrap_or_default();
     let mut stated = text.lines().filter(|line| line.trim_start().starts_with("daemonize "));
     stated.next_back().is_some_and(|line| line.split_whitespace().nth(1) == Some("yes"))
 }

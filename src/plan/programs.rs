@@ -1,12 +1,14 @@
 //! Where a program lies, for whoever is to execute it.
 
-use std::fs::{self, Metadata};
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use nix::sys::stat::FileStat;
 
 use super::Identity;
 use super::accounts;
 use crate::diagnostic::encoding;
+use crate::input::hang;
 
 /// Searched when the environment has no `PATH`.
 pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -39,42 +41,63 @@ impl Executor {
         Some(Executor { uid: user.uid, groups })
     }
 
-    fn may(&self, file: &Metadata) -> bool {
+    /// Returns whether the mode bits allow this user to create files in a directory.
+    pub(crate) fn may_write(&self, directory: &FileStat) -> bool {
+        self.uid == 0 || self.may(directory, 0o2)
+    }
+
+    /// `permission` is the bit for others: 1 to execute, 2 to write.
+    fn may(&self, file: &FileStat, permission: u32) -> bool {
         let bit = match file {
             _ if self.uid == 0 => 0o111,
-            _ if file.uid() == self.uid => 0o100,
-            _ if self.groups.contains(&file.gid()) => 0o010,
+            _ if file.st_uid == self.uid => 0o100,
+            _ if self.groups.contains(&file.st_gid) => 0o010,
             _ => 0o001,
         };
-        file.mode() & bit != 0
+        file.st_mode & (bit * permission) != 0
     }
 
     /// It may enter every directory above a file, and execute the file. Access lists are not looked at.
-    fn reaches(&self, file: &Path) -> bool {
+    fn reaches(&self, file: &Path, stat: Stat) -> bool {
         let Ok(file) = fs::canonicalize(file) else { return false };
-        file.ancestors().all(|part| fs::metadata(part).is_ok_and(|meta| self.may(&meta)))
+        file.ancestors().all(|part| stat(part).is_ok_and(|part| self.may(&part, 0o1)))
     }
 }
 
 /// The first file of this name in the directories of `path` that the executor may execute; `None`: whoever asks. Of what
 /// only others may execute the first is taken if there is nothing else: the kernel knows better.
 pub fn search(name: &str, path: &str, base: &Path, by: Option<&Executor>) -> Result<PathBuf, Missing> {
+    search_with(name, path, base, by, hang::stat).unwrap_or(Err(Missing::Unknown))
+}
+
+/// One of the `stat` functions of [`hang`], which differ in how long they wait.
+pub(crate) type Stat = fn(&Path) -> io::Result<FileStat>;
+
+/// Like [`search`]. The outer error is a path whose file system has not answered.
+pub(crate) fn search_with(
+    name: &str,
+    path: &str,
+    base: &Path,
+    by: Option<&Executor>,
+    stat: Stat,
+) -> Result<Result<PathBuf, Missing>, PathBuf> {
     let mut missing = Missing::Unknown;
     let mut of_others = None;
     for dir in path.split(':').filter(|_| !name.is_empty()) {
         let file = base.join(encoding::to_path(dir)).join(encoding::to_path(name));
-        match fs::metadata(&file) {
-            Ok(meta) if meta.is_file() && meta.permissions().mode() & 0o111 != 0 => {
-                if by.is_none_or(|by| by.reaches(&file)) {
-                    return Ok(file);
+        match stat(&file) {
+            Ok(meta) if meta.st_mode & libc::S_IFMT == libc::S_IFREG && meta.st_mode & 0o111 != 0 => {
+                if by.is_none_or(|by| by.reaches(&file, stat)) {
+                    return Ok(Ok(file));
                 }
                 of_others.get_or_insert(file);
             }
             Ok(_) => missing = Missing::Refused,
+            Err(error) if hang::is_unanswered(&error) => return Err(file),
             Err(_) => {}
         }
     }
-    of_others.ok_or(missing)
+    Ok(of_others.ok_or(missing))
 }
 
 #[cfg(test)]

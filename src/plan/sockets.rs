@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use super::Plan;
 
 /// Sockets of one service at most: a start takes sixteen descriptors with it, a few of them for other things.
-pub const MAX_SOCKETS: usize = 10;
+pub const MAX_SOCKETS: usize = crate::input::limits::SOCKETS.max;
 
 /// Its name in version 0.1.
 #[doc(hidden)]

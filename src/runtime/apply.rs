@@ -22,6 +22,7 @@ use super::set::{self, Set};
 use super::values::{self, ChangedValue};
 use super::{Handle, Who, apply_first, command};
 use crate::diagnostic::Severity;
+use crate::input::{READ_TIMEOUT, hang};
 use crate::plan::diff::{self, Change};
 use crate::plan::{Plan, sockets};
 use crate::tree::{self, Options, WrittenKey};
@@ -405,7 +406,7 @@ impl Handle {
         }
         self.finish_failover(&running).await;
         if let Some(path) = save {
-            self.save_set(&path)?;
+            self.save_set(&path).await?;
         }
         Ok(reloads)
     }
@@ -451,16 +452,21 @@ impl Handle {
     }
 
     /// Writes what was set for a tree beside its file, where the next run finds it too.
-    fn save_set(&self, path: &str) -> Result<(), Refused> {
+    async fn save_set(&self, path: &str) -> Result<(), Refused> {
         let mut applied = (*self.applied.load_full()).clone();
         let Some(source) = source_of(&applied, path).cloned() else { return Ok(()) };
         let layer = set::layer_of(&source.file);
         // In one stroke: half of it on a full disk would keep the tree from being read.
         let new = layer.with_extension("new");
-        let written = std::fs::create_dir_all(layer.parent().unwrap_or(Path::new("/")))
-            .and_then(|()| std::fs::write(&new, applied.layer(&source.file)))
-            .and_then(|()| std::fs::rename(&new, &layer))
-            .inspect_err(|_| drop(std::fs::remove_file(&new)));
+        let (file, text) = (layer.clone(), applied.layer(&source.file));
+        let write = move || {
+            std::fs::create_dir_all(file.parent().unwrap_or(Path::new("/")))
+                .and_then(|()| std::fs::write(&new, &text))
+                .and_then(|()| std::fs::rename(&new, &file))
+                .inspect_err(|_| drop(std::fs::remove_file(&new)))
+        };
+        let written = tokio::time::timeout(READ_TIMEOUT, hang::in_background("save", &[&layer], write)).await;
+        let written = written.unwrap_or_else(|_| Err(hang::timed_out()));
         written.map_err(|error| Refused::NotSet {
             path: path.to_owned(),
             why: format!(

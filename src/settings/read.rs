@@ -100,8 +100,12 @@ impl Sources {
             layers.extend(of_file(file, self.named.is_some(), wrong));
             let mut drop_ins = file.as_os_str().to_owned();
             drop_ins.push(".d");
-            let entries = std::fs::read_dir(drop_ins).map(|all| all.flatten().map(|entry| entry.path()));
-            let mut files: Vec<PathBuf> = entries.map(Iterator::collect).unwrap_or_default();
+            let mut files = crate::input::list(drop_ins.as_ref()).unwrap_or_else(|error| {
+                if error.kind() == std::io::ErrorKind::TimedOut {
+                    wrong.push(format!("{}: error: cannot read it: {error}", drop_ins.display()));
+                }
+                Vec::new()
+            });
             files.retain(|file| is_toml(file));
             files.sort();
             layers.extend(files.iter().filter_map(|file| of_file(file, true, wrong)));
@@ -163,6 +167,8 @@ fn unknown(name: &str) -> String {
 fn of_file(file: &std::path::Path, must_be_there: bool, wrong: &mut Problems) -> Option<Layer> {
     use toml::de::{DeTable, DeValue};
 
+    use crate::input::limits::ERRORS;
+
     let name = file.display();
     let bytes = match super::file::read(file) {
         Ok(bytes) => bytes,
@@ -188,9 +194,16 @@ fn of_file(file: &std::path::Path, must_be_there: bool, wrong: &mut Problems) ->
         let column = before.rsplit('\n').next().map_or(0, |last| last.chars().count()) + 1;
         (line, column)
     };
+    if let Err(exceeded) = ERRORS.check(errors.len().max(table.get_ref().len())) {
+        wrong.push(format!("{name}: error: cannot read it: {exceeded}"));
+        return None;
+    }
     for error in &errors {
         let (line, column) = place(error.span().map_or(0, |span| span.start));
-        wrong.push(format!("{name}:{line}:{column}: error: {}", error.message().replace('\n', ", ")));
+        wrong.push(format!(
+            "{name}:{line}:{column}: error: {}",
+            crate::diagnostic::toml_message(error).replace('\n', ", ")
+        ));
     }
     if !errors.is_empty() {
         // What else it says is not known.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
+use nix::sys::stat::FileStat;
 use woodward_engine::spec::{self, Exhausted, Kind, Order, Restart, Shutdown, Strategy};
 
 use super::environment;
@@ -15,10 +16,13 @@ use super::worker::find_program;
 use super::{resources, sandbox};
 use crate::diagnostic::Report;
 use crate::diagnostic::durations;
+use crate::diagnostic::source::Span;
+use crate::input::hang;
 use crate::plan::accounts;
 use crate::plan::background;
 use crate::plan::command_line;
 use crate::plan::patience;
+use crate::plan::programs::Executor;
 use crate::plan::{KillMode, WorkerPlan};
 
 /// Warnings about a supervisor and its children.
@@ -171,7 +175,7 @@ fn host(report: &mut Report, settings: &Settings, plan: &WorkerPlan) {
     for (key, command) in commands {
         let Some(span) = settings.span(key) else { continue };
         let Some(program) = command.and_then(|command| command.first()) else { continue };
-        if find_program(plan, program).is_none() {
+        if lacks_program(report, span, plan, program) {
             report.host(span, format!("program {program} is not found on this host"));
         }
     }
@@ -189,8 +193,56 @@ fn host(report: &mut Report, settings: &Settings, plan: &WorkerPlan) {
     }
     if let (Some(dir), Some(span)) = (&plan.working_directory, settings.span("working_directory")) {
         let made = plan.directories.iter().any(|made| Path::new(made).starts_with(dir));
-        if !made && !dir.is_dir() {
+        if !made && lacks(report, span, dir, hang::is_directory) {
             report.host(span, format!("directory {} is not there on this host", dir.display()));
         }
     }
+    if let Some(span) = settings.span("directories") {
+        plan.directories.iter().for_each(|directory| directory_owner(report, span, plan, directory));
+    }
+}
+
+/// Warns about an existing directory that the service cannot write to: a start never changes its owner.
+fn directory_owner(report: &mut Report, span: Span, plan: &WorkerPlan, directory: &Path) {
+    let stat = match hang::stat(directory) {
+        Ok(stat) => stat,
+        Err(error) if hang::is_unanswered(&error) => return unanswered(report, span, directory),
+        Err(_) => return,
+    };
+    // Without `user`, the service runs as the daemon's user, who need not be the one who checks the file.
+    let Some(name) = &plan.identity.user else { return };
+    let numbered = || name.parse().ok().map(|uid| Executor { uid, groups: vec![uid] });
+    let Some(mut user) = Executor::of(&plan.identity).or_else(numbered) else { return };
+    let named = plan.identity.group.iter().chain(&plan.identity.supplementary_groups);
+    user.groups.extend(named.filter_map(|name| name.parse().ok().or_else(|| accounts::group(name).ok()?)));
+    if stat.st_uid != user.uid && !user.may_write(&stat) {
+        let name = |uid: u32| accounts::user_numbered(uid).ok().flatten().map_or(uid.to_string(), |u| u.name);
+        let (directory, owner, user) = (directory.display(), name(stat.st_uid), name(user.uid));
+        report
+            .host(
+                span,
+                format!("directory {directory} belongs to {owner}, and user {user} cannot write to it"),
+            )
+            .hint(format!("woodward does not change existing directories; run `chown {user} {directory}`"));
+    }
+}
+
+/// Warns and returns false if the file system does not respond. Otherwise returns whether `path` is missing or does not fit.
+pub fn lacks(report: &mut Report, span: Span, path: &Path, fits: fn(&FileStat) -> bool) -> bool {
+    match hang::stat(path) {
+        Err(error) if hang::is_unanswered(&error) => {
+            unanswered(report, span, path);
+            false
+        }
+        found => !found.is_ok_and(|stat| fits(&stat)),
+    }
+}
+
+/// Like [`lacks`], for a program of a service.
+pub fn lacks_program(report: &mut Report, span: Span, plan: &WorkerPlan, program: &str) -> bool {
+    find_program(plan, program).map_err(|path| unanswered(report, span, &path)) == Ok(None)
+}
+
+fn unanswered(report: &mut Report, span: Span, path: &Path) {
+    report.host(span, format!("cannot check {}: the file system does not respond", path.display()));
 }

@@ -6,14 +6,15 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use super::advice::{lacks, lacks_program};
 use super::environment::{self, Environment, From};
 use super::expand::Reader;
 use super::settings::{Settings, Typed};
 use super::value::Table;
 use super::variables::Variables;
-use super::worker::find_program;
 use crate::diagnostic::Report;
 use crate::diagnostic::source::Span;
+use crate::input::hang;
 use crate::plan::WorkerPlan;
 use crate::plan::container::{Container, Engine, Root, is_engines};
 use crate::plan::programs::{self, DEFAULT_PATH};
@@ -202,19 +203,19 @@ pub fn advise(report: &mut Report, settings: &Settings, plan: &WorkerPlan) {
     let Some(span) = settings.span("container") else { return };
     let at = |key: &str| table.span(key).unwrap_or(span);
     let engine = container.engine.name();
-    if find_program(plan, engine).is_none() {
+    if lacks_program(report, at("engine"), plan, engine) {
         let message = format!("program {engine} is not found on this host");
         report.host(at("engine"), message).hint("install it, or name another `engine`");
     }
     if let Root::Directory(directory) = &container.root
-        && !Path::new(directory).is_dir()
+        && lacks(report, at("rootfs"), Path::new(directory), hang::is_directory)
     {
         report.host(at("rootfs"), format!("directory {directory} is not there on this host"));
     }
     let sources = container.mounts.iter().filter_map(|mount| mount.split(':').next());
     for source in sources.filter(|source| source.starts_with('/') && plan.before_start.is_empty()) {
         let made = plan.directories.iter().any(|made| made.starts_with(source));
-        if !made && !Path::new(source).exists() {
+        if !made && lacks(report, at("mounts"), Path::new(source), |_| true) {
             report.host(at("mounts"), format!("{source} is not there on this host"));
         }
     }

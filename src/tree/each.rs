@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use super::expand::{Level, MOST_CHILDREN, relative};
+use super::expand::{Level, relative};
 use super::layers;
 use super::value::{Data, Table, Value};
 use super::variables::{Context, Datum, Item, Mode, Variables};
 use crate::diagnostic::encoding;
 use crate::diagnostic::source::Span;
+use crate::input::limits::CHILDREN;
 
 /// An item: `${x}`, and `${x.field}`.
 type Row = (Option<Datum>, BTreeMap<String, Datum>);
@@ -42,8 +43,12 @@ pub fn items(vars: &mut Variables, each: &Value, table: &Table, level: &Level) -
     }
     let item = |index, datum, fields| Item { name: entry.key.clone(), scope, datum, fields, index };
     let mut all = Vec::new();
+    let enclosing = level.items.iter().map(Item::size).sum();
     for (index, (datum, fields)) in item_values(vars, &entry.key, &entry.value, level).into_iter().enumerate()
     {
+        if !vars.produce(each.span, enclosing) {
+            break;
+        }
         let mut items = level.items.clone();
         items.push(item(index, datum, fields));
         all.push(items);
@@ -86,12 +91,14 @@ fn no_items(vars: &mut Variables, span: Span) -> Vec<Row> {
 }
 
 fn numbers(vars: &mut Variables, count: i64, span: Span) -> Vec<Row> {
-    if (0..=MOST_CHILDREN as i64).contains(&count) {
-        return (0..count).map(|n| (Some(Datum::Integer(n)), BTreeMap::new())).collect();
+    match usize::try_from(count).map(|count| CHILDREN.check(count)) {
+        Ok(Ok(())) => return (0..count).map(|n| (Some(Datum::Integer(n)), BTreeMap::new())).collect(),
+        Ok(Err(exceeded)) => vars.report.exceeded(Some(span), exceeded),
+        Err(_) => {
+            let allowed = format!("0 to {CHILDREN}");
+            vars.report.error(span, format!("`each` cannot repeat {count} times")).allowed(allowed);
+        }
     }
-    vars.report
-        .error(span, format!("`each` cannot repeat {count} times"))
-        .allowed(format!("0 to {MOST_CHILDREN}"));
     Vec::new()
 }
 

@@ -120,6 +120,9 @@ impl Environments {
         for element in elements {
             for file in vars.list(std::slice::from_ref(element), context).unwrap_or_default() {
                 let contents = self.file(vars, &file, element.span);
+                if !vars.produce(element.span, size(&contents.pairs)) {
+                    return all;
+                }
                 let pairs = contents.pairs.iter();
                 all.extend(pairs.map(|(name, text)| (name.clone(), text.clone(), element.span)));
             }
@@ -161,12 +164,18 @@ impl Environments {
     }
 
     /// The environment as a sorted list, shared with the last worker if it is the same.
-    pub fn shared(&mut self, environment: &Environment) -> Arc<Vec<(String, String)>> {
+    pub fn shared(
+        &mut self,
+        vars: &mut Variables,
+        span: Span,
+        environment: &Environment,
+    ) -> Arc<Vec<(String, String)>> {
         let same = self.last.len() == environment.len()
             && self.last.iter().zip(environment).all(|((n, v), (name, (value, _)))| n == name && v == value);
         if !same {
             let pairs = environment.iter().map(|(name, (value, _))| (name.clone(), value.clone()));
             self.last = Arc::new(pairs.collect());
+            vars.produce(span, size(&self.last));
         }
         Arc::clone(&self.last)
     }
@@ -179,18 +188,18 @@ impl Environments {
             return Rc::clone(contents);
         }
         let mut there = true;
-        let bytes = match vars.files.read(&path) {
+        let bytes = match vars.read(&path) {
             Ok(bytes) => bytes,
             Err(error) if may_miss && error.kind() == std::io::ErrorKind::NotFound => {
                 there = false;
-                Vec::new()
+                Rc::default()
             }
             Err(error) => {
                 let is_missing = error.kind() == std::io::ErrorKind::NotFound;
                 let hint = is_missing.then(|| "a `-` in front: it may be missing".to_owned());
                 let message = format!("cannot read {name}: {}", layers::plain(&error));
                 vars.report.error(span, message).maybe_hint(hint);
-                Vec::new()
+                Rc::default()
             }
         };
         let pairs = read(vars, &bytes, name, span);
@@ -199,6 +208,11 @@ impl Environments {
         self.files.insert(path, Rc::clone(&contents));
         contents
     }
+}
+
+/// Returns roughly how many bytes a copy of these variables takes.
+fn size(pairs: &[(String, String)]) -> usize {
+    size_of_val(pairs) + pairs.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>()
 }
 
 /// Name of a file, and whether it may be missing.

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::input::limits::ERRORS;
+
 /// What a file says.
 #[derive(Debug, Default, PartialEq)]
 pub struct Parsed {
@@ -30,10 +32,13 @@ const INNER: &str = "only the outer quotes are taken off; systemd takes the inne
 
 /// Reads a file.
 pub fn parse(text: &str) -> Parsed {
-    let mut reader = Reader { text, at: 0, parsed: Parsed::default() };
+    let mut reader = Reader { text, at: 0, parsed: Parsed::default(), counted: (0, 1) };
     while reader.at < text.len() {
         if let Err(wrong) = reader.entry() {
             reader.parsed.wrong.push(wrong);
+            if ERRORS.check(reader.parsed.wrong.len()).is_err() {
+                break;
+            }
         }
     }
     reader.parsed
@@ -43,12 +48,15 @@ struct Reader<'t> {
     text: &'t str,
     at: usize,
     parsed: Parsed,
+    /// An offset, and the number of the line that begins there.
+    counted: (usize, usize),
 }
 
 impl<'t> Reader<'t> {
     /// The next line, or lines if quotes or a backslash go over several.
     fn entry(&mut self) -> Result<(), String> {
-        let number = self.text[..self.at].matches('\n').count() + 1;
+        let number = self.counted.1 + self.text[self.counted.0..self.at].matches('\n').count();
+        self.counted = (self.at, number);
         let wrong = |what: &str| Err(format!("line {number}: {what}"));
         let line = self.line();
         let Some(assignment) = assignment(line) else { return Ok(()) };

@@ -18,10 +18,8 @@ use super::written_keys::{self, WrittenKey};
 use super::{advice, each, rules, sockets, supervisor, worker};
 use crate::diagnostic::Report;
 use crate::diagnostic::source::Span;
+use crate::input::limits::{CHILDREN, NESTING};
 use crate::plan::{LeftOut, SupervisorPlan, WorkerPlan};
-
-/// More children than this are a mistake in an `each`.
-pub const MOST_CHILDREN: usize = 100_000;
 
 /// One reading of one tree.
 pub struct Reader {
@@ -109,6 +107,34 @@ impl Reader {
         &mut self.vars.report
     }
 
+    /// Checks the size of a tree in a quick pass that plans no service, so that an oversized tree is refused before
+    /// it has used much time or memory. If a limit is exceeded, the report is stopped.
+    pub fn check_size(&mut self, root: &Table, level: &Level) {
+        let mut trial = Reader::new(self.vars.clone(), BTreeMap::new());
+        trial.walk(root, level);
+        if trial.vars.report.is_stopped() {
+            self.vars = trial.vars;
+        }
+    }
+
+    fn walk(&mut self, written: &Table, level: &Level) {
+        for occurrence in self.all_occurrences(written, level) {
+            if self.vars.report.is_stopped() {
+                return;
+            }
+            let path = format!("{}/{}", level.path, occurrence.id);
+            if rules::is_worker(&occurrence.table) || self.left_out(&occurrence, &path).is_some() {
+                continue;
+            }
+            let level = Level { path, items: occurrence.items, ..level.clone() };
+            let Some(table) = self.included(occurrence.table, &level) else { continue };
+            self.walk(&table, &level);
+            if table.has("include") {
+                self.including.pop();
+            }
+        }
+    }
+
     /// A supervisor with everything below it. `written` has no `include` any more.
     pub fn supervisor(&mut self, written: &Table, settings: &Settings, level: &Level) -> spec::Supervisor {
         let mut inner = level.clone();
@@ -145,8 +171,11 @@ impl Reader {
         Some(worker::worker(self, table, &id, level, Mode::Template).0)
     }
 
-    /// The planned children of a supervisor.
-    fn children(&mut self, written: &Table, level: &Level) -> Vec<Made> {
+    /// Returns the children of a supervisor, with `each` expanded and the layers merged.
+    fn all_occurrences(&mut self, written: &Table, level: &Level) -> Vec<Occurrence> {
+        if let Err(exceeded) = NESTING.check(level.path.split('/').count()) {
+            self.report().exceeded(Some(written.span), exceeded);
+        }
         let mut overlays: Vec<(&Table, bool)> = written.overlays.iter().map(|table| (table, false)).collect();
         // No two of them have one id.
         let places: HashMap<Option<&str>, usize> =
@@ -165,9 +194,17 @@ impl Reader {
         for (overlay, _) in overlays.iter().filter(|(_, used)| !used) {
             occurrences.extend(self.occurrences(overlay, level));
         }
+        occurrences
+    }
+
+    /// The planned children of a supervisor.
+    fn children(&mut self, written: &Table, level: &Level) -> Vec<Made> {
         let mut ids = BTreeMap::new();
         let mut made = Vec::new();
-        for occurrence in occurrences {
+        for occurrence in self.all_occurrences(written, level) {
+            if self.vars.report.is_stopped() {
+                break;
+            }
             let path = format!("{}/{}", level.path, occurrence.id);
             if let Some(first) = ids.insert(occurrence.id.clone(), occurrence.id_span) {
                 let line = self.report().sources.place(first).line;
@@ -185,7 +222,6 @@ impl Reader {
                 self.left_out.push(LeftOut { path, reason });
                 continue;
             }
-            self.children += 1;
             made.extend(self.child(occurrence, path, level));
         }
         made
@@ -280,6 +316,9 @@ impl Reader {
 
     /// One child for each item of its `each`, or one.
     fn occurrences(&mut self, table: &Table, level: &Level) -> Vec<Occurrence> {
+        if self.vars.report.is_stopped() {
+            return Vec::new();
+        }
         let items = match table.entry("each") {
             None => vec![level.items.clone()],
             Some(each) => {
@@ -289,11 +328,13 @@ impl Reader {
         };
         let pool = if items.len() > 1 { self.new_pool() } else { 0 };
         let mut occurrences = Vec::new();
+        if let Err(exceeded) = CHILDREN.add(&mut self.children, items.len()) {
+            self.report().exceeded(Some(table.span), exceeded);
+        }
+        if !self.vars.produce(table.span, table.size().saturating_mul(items.len())) {
+            return occurrences;
+        }
         for items in items {
-            if self.children + occurrences.len() > MOST_CHILDREN {
-                self.report().error(table.span, format!("more than {MOST_CHILDREN} children"));
-                break;
-            }
             let context = Context { items: &items, me: None, mode: Mode::Replace };
             if let Some((id, id_span)) = self.id_of(table, &context, &level.path) {
                 occurrences.push(Occurrence { table: table.clone(), items, id, id_span, pool });
@@ -356,7 +397,7 @@ impl Reader {
 
 /// A path as people are shown it: from the working directory if it is below it.
 pub fn relative(path: &std::path::Path) -> PathBuf {
-    let here = std::env::current_dir().and_then(std::fs::canonicalize).ok();
+    let here = std::env::current_dir().ok();
     here.and_then(|here| path.strip_prefix(here).map(PathBuf::from).ok())
         .unwrap_or_else(|| path.to_path_buf())
 }

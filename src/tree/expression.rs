@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use crate::input::limits::NESTING;
+
 /// A parsed `${...}` that is not about the environment with a default. Ranges are bytes of the text given to [`parse`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Expression {
@@ -26,7 +28,7 @@ pub struct Wrong {
 
 /// Parses the text between the braces.
 pub fn parse(text: &str) -> Result<Expression, Wrong> {
-    let mut parser = Parser { text, at: 0, depth: 0 };
+    let mut parser = Parser { text, at: 0, operands: 0 };
     let expression = parser.sum()?;
     match parser.peek() {
         None => Ok(expression),
@@ -52,7 +54,8 @@ pub fn compute(left: i64, operator: char, right: i64) -> Result<i64, String> {
 struct Parser<'t> {
     text: &'t str,
     at: usize,
-    depth: u32,
+    /// Every operand can add a level to the expression, which is evaluated recursively.
+    operands: usize,
 }
 
 impl Parser<'_> {
@@ -79,10 +82,7 @@ impl Parser<'_> {
     }
 
     fn atom(&mut self) -> Result<Expression, Wrong> {
-        self.depth += 1;
-        if self.depth > 100 {
-            return Err(self.wrong("this goes too deep"));
-        }
+        NESTING.add(&mut self.operands, 1).map_err(|exceeded| self.wrong(exceeded))?;
         let atom =
             match self.peek() {
                 None => return Err(self.wrong("a name or a number is missing")),
@@ -114,7 +114,6 @@ impl Parser<'_> {
                 }
                 Some(c) => return Err(self.wrong(format!("`{c}` is not expected here"))),
             };
-        self.depth -= 1;
         Ok(atom)
     }
 

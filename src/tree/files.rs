@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -13,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::diagnostic::encoding::{from_path, to_path};
 use crate::diagnostic::source::is_toml;
+use crate::input::{self, hang};
 
 /// Where a reading gets its files from. Clones share what they remember.
 #[derive(Clone, Debug, Default)]
@@ -81,7 +81,7 @@ impl Files {
                 None => Err(io::ErrorKind::NotFound.into()),
             };
         }
-        let bytes = std::fs::read(path)?;
+        let bytes = input::read(path)?;
         let content = match String::from_utf8(bytes.clone()) {
             Ok(text) => Content::Text(text),
             Err(_) => Content::Bytes(bytes.clone()),
@@ -105,9 +105,7 @@ impl Files {
             return whole(seen.iter().map(|layer| to_path(layer)).collect());
         }
         let dir = path.with_extension("d");
-        let entries = std::fs::read_dir(&dir)
-            .and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<PathBuf>>>());
-        let mut layers = match entries {
+        let mut layers = match input::list(&dir) {
             Ok(entries) => entries,
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
                 Vec::new()
@@ -126,14 +124,14 @@ impl Files {
         if self.only {
             return self.lock().links.get(&from_path(&key)).map_or(key, |itself| to_path(itself));
         }
-        let itself = std::fs::canonicalize(path).unwrap_or_else(|_| path.to_path_buf());
+        let itself = input::resolved(path);
         self.lock().links.insert(from_path(&key), from_path(&itself));
         itself
     }
 
     /// Whether everybody on this host may read it.
     pub fn is_open_to_all(&self, path: &Path) -> bool {
-        !self.only && std::fs::metadata(path).is_ok_and(|file| file.mode() & 0o004 != 0)
+        !self.only && hang::stat(path).is_ok_and(|file| file.st_mode & 0o004 != 0)
     }
 
     fn lock(&self) -> MutexGuard<'_, Seen> {

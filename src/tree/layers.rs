@@ -24,17 +24,13 @@ pub fn read_file(vars: &mut Variables, path: &Path, scope: usize, named: Option<
     };
     let moved = vars.moved.as_ref().map(|moved| moved.now(path));
     let path = moved.as_deref().unwrap_or(path);
-    let bytes = match vars.files.read(path) {
+    let bytes = match vars.read(path) {
         Ok(bytes) => bytes,
         Err(error) => {
             wrong(vars, plain(&error));
             return None;
         }
     };
-    if u32::try_from(bytes.len()).is_err() {
-        wrong(vars, "it is larger than 4 GiB".to_owned());
-        return None;
-    }
     let mut text = match encoding::decode(&bytes) {
         Ok(text) => text,
         Err(why) => {
@@ -55,6 +51,9 @@ pub fn read_file(vars: &mut Variables, path: &Path, scope: usize, named: Option<
 pub fn read_tree(vars: &mut Variables, path: &Path, scope: usize, named: Option<Span>) -> Option<Table> {
     let mut tree = read_file(vars, path, scope, named)?;
     for layer in vars.files.layers(path) {
+        if vars.report.is_stopped() {
+            break;
+        }
         if let Some(layer) = read_file(vars, &layer, scope, None) {
             merge(&mut tree, layer);
         }
@@ -158,7 +157,7 @@ pub fn plain(error: &std::io::Error) -> String {
         std::io::ErrorKind::IsADirectory => "it is a directory".to_owned(),
         _ => {
             let text = error.to_string();
-            text.split(" (os error").next().unwrap_or_default().to_lowercase()
+            text.split_once(" (os error").map_or_else(|| text.clone(), |(text, _)| text.to_lowercase())
         }
     }
 }

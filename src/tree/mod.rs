@@ -354,6 +354,7 @@ fn root(
         environments: Vec::new(),
         otp: false,
     };
+    reader.check_size(tree, &level);
     let root = reader.supervisor(tree, &settings, &level);
     if options.init && settings.duration("shutdown").is_none() {
         let message =

@@ -78,8 +78,10 @@ pub fn advise(report: &mut Report, settings: &Settings, plan: &WorkerPlan, templ
             );
             report.error(span, message);
         }
-        for path in sandbox.read_only_paths.iter().filter(|path| path.is_absolute() && !path.exists()) {
-            report.host(span, format!("read-only path {} is not there on this host", path.display()));
+        for path in sandbox.read_only_paths.iter().filter(|path| path.is_absolute()) {
+            if super::advice::lacks(report, span, path, |_| true) {
+                report.host(span, format!("read-only path {} is not there on this host", path.display()));
+            }
         }
     }
     if sandbox.private_tmp {

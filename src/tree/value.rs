@@ -7,9 +7,9 @@
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use crate::diagnostic::Report;
 use crate::diagnostic::encoding;
 use crate::diagnostic::source::{FileId, Span};
+use crate::diagnostic::{self, Report};
 
 /// A value and its place.
 #[derive(Clone, Debug)]
@@ -67,6 +67,12 @@ impl Table {
         Table { span, entries: Vec::new(), overlays: Vec::new() }
     }
 
+    /// Returns roughly how many bytes a copy of this table takes.
+    pub fn size(&self) -> usize {
+        let entries = self.entries.iter().map(|entry| entry.key.len() + entry.value.size());
+        entries.chain(self.overlays.iter().map(Table::size)).sum()
+    }
+
     /// An entry by its key.
     pub fn entry(&self, key: &str) -> Option<&Entry> {
         self.entries.iter().find(|entry| entry.key == key)
@@ -100,6 +106,16 @@ impl Table {
 }
 
 impl Value {
+    fn size(&self) -> usize {
+        size_of::<Value>()
+            + match &self.data {
+                Data::Text(text) => text.len(),
+                Data::List(list) => list.iter().map(Value::size).sum(),
+                Data::Table(table) => table.size(),
+                _ => 0,
+            }
+    }
+
     /// The string.
     pub fn text(&self) -> Option<&str> {
         if let Data::Text(text) = &self.data { Some(text) } else { None }
@@ -134,8 +150,11 @@ pub fn parse(report: &mut Report, file: FileId) -> Table {
     let text = report.sources.file(file).text.clone();
     let (table, errors) = DeTable::parse_recoverable(&text);
     for error in errors {
+        if report.is_stopped() {
+            break;
+        }
         let range = error.span().unwrap_or(0..0);
-        let message = error.message().lines().next().unwrap_or("not TOML").to_owned();
+        let message = diagnostic::toml_message(&error).lines().next().unwrap_or("not TOML").to_owned();
         if is_octal(number_at(&text, range.start)) {
             // Said where the number is read.
             continue;

@@ -5,15 +5,21 @@
 //! used, so their order does not matter, and a cycle is found as one that is asked for while it is being computed.
 
 use crate::diagnostic::{encoding, nearest};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
 
 use super::environment::is_secret_name;
 use super::expression::{self, Expression};
 use super::files::Files;
+use super::layers::plain;
 use super::value::{Data, Value};
 use crate::diagnostic::Report;
 use crate::diagnostic::source::{Moved, Span};
+use crate::input::limits::{self, Exceeded};
 use crate::plan::command_line;
 
 /// What a variable is.
@@ -88,7 +94,7 @@ pub enum Origin {
 }
 
 /// Everything a `${...}` can name, and the report of what is wrong.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Variables {
     /// What is wrong so far.
     pub report: Report,
@@ -110,7 +116,17 @@ pub struct Variables {
     scopes: Vec<BTreeMap<String, State>>,
     /// Variables that are being computed.
     chain: Vec<String>,
+    /// How many `${env.NAME:-...}` enclose the text that is being expanded.
+    defaults: usize,
+    /// The bytes that the expansion has produced so far.
+    pub expanded: usize,
+    /// The bytes of the files that were used so far; a file that is included twice counts twice.
+    file_bytes: usize,
+    /// The files that were read. Clones share them, because a pipe can be read only once.
+    contents: Rc<RefCell<Contents>>,
 }
+
+type Contents = BTreeMap<PathBuf, Result<Rc<[u8]>, (io::ErrorKind, String)>>;
 
 #[derive(Clone, Debug)]
 enum State {
@@ -129,6 +145,29 @@ enum Fault {
 }
 
 impl Variables {
+    /// Returns the contents of a file of this tree.
+    pub fn read(&mut self, path: &Path) -> io::Result<Rc<[u8]>> {
+        limits::TOTAL_FILE_SIZE.check(self.file_bytes)?;
+        let read = || self.files.read(path).map(Rc::from).map_err(|error| (error.kind(), plain(&error)));
+        let contents = self.contents.borrow_mut().entry(path.to_owned()).or_insert_with(read).clone();
+        let bytes = contents.map_err(|(kind, message)| io::Error::new(kind, message))?;
+        limits::TOTAL_FILE_SIZE.add(&mut self.file_bytes, bytes.len())?;
+        Ok(bytes)
+    }
+
+    /// Counts bytes that the expansion produces. Returns false if the reading has to stop.
+    pub fn produce(&mut self, span: Span, bytes: usize) -> bool {
+        if let Err(exceeded) = limits::EXPANDED_SIZE.add(&mut self.expanded, bytes) {
+            self.report.exceeded(Some(span), exceeded);
+        }
+        !self.report.is_stopped()
+    }
+
+    fn exceeded(&mut self, span: Span, exceeded: Exceeded) -> Fault {
+        self.report.exceeded(Some(span), exceeded);
+        Fault::Silent
+    }
+
     /// A new scope of these variables.
     pub fn scope(&mut self) -> usize {
         self.scopes.push(BTreeMap::new());
@@ -171,8 +210,11 @@ impl Variables {
 
     /// Replaces the variables in a string. `None`: reported, or not to be looked at in this mode.
     pub fn replace(&mut self, span: Span, text: &str, context: &Context<'_>) -> Option<Datum> {
+        if self.report.is_stopped() {
+            return None;
+        }
         match self.pieces(span, text, context) {
-            Ok(datum) => Some(datum),
+            Ok(datum) => self.produce(span, datum.size()).then_some(datum),
             Err(Fault::Silent) => None,
             Err(Fault::Here { range, message, hint }) => {
                 let at = self.inside(span, text, &range);
@@ -245,9 +287,11 @@ impl Variables {
                 return Err(here(dollar..end, message));
             }
             out.push_str(&escape(datum, context.mode).to_string());
+            limits::VALUE_SIZE.check(out.len()).map_err(|over| self.exceeded(span, over))?;
             at = end;
         }
         out.push_str(&text[at..]);
+        limits::VALUE_SIZE.check(out.len()).map_err(|over| self.exceeded(span, over))?;
         Ok(Datum::Text(out))
     }
 
@@ -263,7 +307,7 @@ impl Variables {
             let set = value.filter(|value| !value.is_empty()).map(Datum::Text);
             if let Some(default) = tail.strip_prefix(":-") {
                 return set
-                    .map_or_else(|| self.pieces(span, default, context), Ok)
+                    .map_or_else(|| self.default_value(span, default, context), Ok)
                     .map_err(|fault| fault.all(inner));
             }
             if let Some(message) = tail.strip_prefix(":?") {
@@ -279,6 +323,15 @@ impl Variables {
             Expression::Name(name, range) => self.name(span, &name, range, context),
             expression => self.integer(span, &expression, context).map(Datum::Integer),
         }
+    }
+
+    /// Expands the default of a `${env.NAME:-...}`.
+    fn default_value(&mut self, span: Span, text: &str, context: &Context<'_>) -> Result<Datum, Fault> {
+        limits::NESTING.check(self.defaults + 1).map_err(|over| self.exceeded(span, over))?;
+        self.defaults += 1;
+        let datum = self.pieces(span, text, context);
+        self.defaults -= 1;
+        datum
     }
 
     /// A variable of the environment.
@@ -414,8 +467,8 @@ impl Variables {
             State::Written(value) => value,
         };
         self.chain.push(name.to_owned());
-        let datum = if self.chain.len() > 100 {
-            self.report.error(value.span, "variables of variables go too deep here: more than 100");
+        let datum = if let Err(exceeded) = limits::NESTING.check(self.chain.len()) {
+            self.report.exceeded(Some(value.span), exceeded);
             None
         } else {
             self.datum(&value)
@@ -452,6 +505,7 @@ impl Variables {
     /// A list of strings; an element that is only a list is spliced in.
     pub fn list(&mut self, list: &[Value], context: &Context<'_>) -> Option<Vec<String>> {
         let mut all = Some(Vec::new());
+        let mut spliced = 0;
         for element in list {
             let datum = match &element.data {
                 Data::Text(text) => self.replace(element.span, text, context),
@@ -461,6 +515,13 @@ impl Variables {
                     None
                 }
             };
+            if let Some(Datum::List(list)) = &datum
+                && let Err(exceeded) =
+                    limits::VALUE_SIZE.add(&mut spliced, list.iter().map(|text| text.len() + 1).sum())
+            {
+                self.report.exceeded(Some(element.span), exceeded);
+                return None;
+            }
             all = match (all, datum) {
                 (Some(mut all), Some(datum)) => {
                     all.extend(datum.elements());
@@ -474,6 +535,15 @@ impl Variables {
 }
 
 impl Datum {
+    /// Returns roughly how many bytes a copy takes.
+    fn size(&self) -> usize {
+        match self {
+            Datum::Text(text) => text.len(),
+            Datum::List(list) => list.iter().map(|text| size_of::<String>() + text.len()).sum(),
+            Datum::Integer(_) | Datum::Boolean(_) => 0,
+        }
+    }
+
     /// As elements of a list: a list is its own, anything else is one.
     pub fn elements(self) -> Vec<String> {
         match self {
@@ -543,6 +613,12 @@ pub fn quoted(text: &str) -> String {
 }
 
 impl Item {
+    /// Returns roughly how many bytes a copy takes.
+    pub fn size(&self) -> usize {
+        let fields = self.fields.iter().map(|(name, datum)| size_of::<Datum>() + name.len() + datum.size());
+        size_of::<Item>() + self.name.len() + self.datum.iter().map(Datum::size).chain(fields).sum::<usize>()
+    }
+
     fn get(&self, field: Option<&str>) -> Option<Datum> {
         match field {
             None => self.datum.clone(),

@@ -25,6 +25,7 @@ use super::variables::{Context, Mode, Variables};
 use super::written_keys;
 use crate::diagnostic::encoding;
 use crate::diagnostic::source::Span;
+use crate::input::hang;
 use crate::plan::programs::{self, DEFAULT_PATH, Executor};
 use crate::plan::{
     Bound, Identity, KillMode, LogFile, Output, Passes, Probe, RateLimit, Resource, Stamp, Stdin, Stop,
@@ -52,7 +53,10 @@ pub fn worker(
         around: None,
     };
     let settings = decode::table(&mut reader.vars, &merged, at, &context);
+    // Workers share equal environments, so an environment counts only where a copy of it is kept.
+    let expanded = reader.vars.expanded;
     let environment = environment_of(reader, own, &settings, level, &context);
+    reader.vars.expanded = expanded;
     written_keys::say(reader, &path, &settings, at.keys, level.otp);
     written_keys::environment(reader, &path, &environment);
     let oneshot = settings.word("kind") == Some("oneshot");
@@ -64,7 +68,7 @@ pub fn worker(
 
     let contained = contained::read(&settings, &reader.own_environment, &environment);
     let engines = contained.as_ref().map_or(&environment, |(_, engines)| engines);
-    let mut plan = plan(reader, &settings, path.clone(), oneshot, engines);
+    let mut plan = plan(reader, &settings, path.clone(), oneshot, engines, own.span);
     if let Some((container, _)) = &contained {
         container.enclose(&mut plan);
         if mode != Mode::Template {
@@ -181,6 +185,7 @@ fn plan(
     path: String,
     oneshot: bool,
     environment: &Environment,
+    span: Span,
 ) -> WorkerPlan {
     let working_directory = settings.text("working_directory").map(|dir| encoding::to_path(&dir));
     let lazy = sockets::is_lazy(settings);
@@ -220,7 +225,7 @@ fn plan(
             Some("inherit") => Stdin::Inherit,
             _ => Stdin::Null,
         },
-        environment: reader.environments.shared(environment),
+        environment: reader.environments.shared(&mut reader.vars, span, environment),
         before_start: settings.commands("before_start"),
         after_ready: if lazy { Vec::new() } else { settings.commands("after_ready") },
         after_stop,
@@ -397,13 +402,12 @@ fn statuses(settings: &Settings, key: &str) -> Vec<Status> {
     }
 }
 
-/// Where a program lies: as written if it has a slash, else the first in `PATH` that its user may execute.
-pub fn find_program(plan: &WorkerPlan, program: &str) -> Option<PathBuf> {
+/// Returns the file of a program: as written if it has a slash, else the first in `PATH` that its user may execute.
+/// The error is a path whose file system does not respond.
+pub fn find_program(plan: &WorkerPlan, program: &str) -> Result<Option<PathBuf>, PathBuf> {
     let base = plan.working_directory.as_deref().unwrap_or(Path::new(""));
     let by = Executor::of(&plan.identity);
-    if program.contains('/') {
-        return programs::search(program, "", base, by.as_ref()).ok();
-    }
     let path = plan.environment.iter().find(|(name, _)| name == "PATH").map(|(_, value)| value.as_str());
-    programs::search(program, path.unwrap_or(DEFAULT_PATH), base, by.as_ref()).ok()
+    let path = if program.contains('/') { "" } else { path.unwrap_or(DEFAULT_PATH) };
+    programs::search_with(program, path, base, by.as_ref(), hang::stat).map(Result::ok)
 }

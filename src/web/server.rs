@@ -61,6 +61,7 @@ pub async fn serve(connections: Connections, access: Access, live: Arc<Live>) ->
         .route("/logout", post(log_out))
         .merge(known)
         .fallback(nothing)
+        .layer(middleware::from_fn(crate::control::request_size::limit))
         .layer(middleware::from_fn_with_state(console.clone(), ours))
         .with_state(console);
     axum::serve(connections, app.into_make_service_with_connect_info::<Peer>()).await

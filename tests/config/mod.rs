@@ -4,6 +4,7 @@ mod apply_keys;
 mod empty_variables;
 mod hints;
 mod import;
+mod limits;
 mod moving_in;
 mod settings;
 mod simulate;

@@ -104,7 +104,7 @@ fn of_file(file: &Path) -> Result<Vec<FactLine>, Failure> {
         return Ok(facts);
     }
     let cannot = |why: String| Failure::new(Code::Config, format!("cannot audit {}: {why}", file.display()));
-    let text = std::fs::read_to_string(file).map_err(|error| match error.kind() {
+    let text = crate::input::read_recording(file).map_err(|error| match error.kind() {
         std::io::ErrorKind::NotFound => cannot("no such file".to_owned()),
         _ => cannot(error.to_string()),
     })?;

@@ -6,6 +6,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use super::place::cannot;
+use crate::input::{self, limits};
 use crate::report::{Code, Failure};
 use crate::units::manifest;
 use crate::units::native::spelled;
@@ -141,7 +142,8 @@ impl Named {
         if let Some(name) = missing {
             // What cannot be read was passed over, such as a unit with a secret in it by all but root.
             for file in seen.iter().map(|directory| directory.join(name)) {
-                if let Some(error) = fs::read(&file).err().filter(|error| error.kind() != ErrorKind::NotFound)
+                if let Some(error) =
+                    input::read(&file).err().filter(|error| error.kind() != ErrorKind::NotFound)
                 {
                     return Err(cannot("read", &file, &error));
                 }
@@ -164,7 +166,8 @@ impl Named {
             return Ok(None);
         }
         let at = search_path.directory(path.display().to_string().trim_end_matches('/'));
-        files(search_path, at, path, "").map_err(|error| failure(&path.display().to_string(), error))?;
+        files(search_path, at, path, "", &mut 0)
+            .map_err(|error| failure(&path.display().to_string(), error))?;
         if !self.literal {
             spell_out(search_path, at, path);
         }
@@ -191,7 +194,7 @@ pub fn shadowed<'n>(
     };
     let of_others = |path: &PathBuf| {
         path.symlink_metadata().is_ok()
-            && !fs::read(path).is_ok_and(|text| manifest::is_of(&String::from_utf8_lossy(&text), tree))
+            && !input::read(path).is_ok_and(|text| manifest::is_of(&String::from_utf8_lossy(&text), tree))
     };
     behind.iter().flat_map(|path| names.clone().map(move |name| path.join(name))).filter(of_others).collect()
 }
@@ -201,7 +204,15 @@ fn failure(what: &str, why: impl std::fmt::Display) -> Failure {
 }
 
 /// Unit files, and below `NAME.d`, `NAME.wants` and the like what lies there.
-fn files(search_path: &mut SearchPath, at: usize, path: &Path, below: &str) -> std::io::Result<()> {
+/// A file over the size limit is an error, but the others are still read. `total` counts the bytes.
+fn files(
+    search_path: &mut SearchPath,
+    at: usize,
+    path: &Path,
+    below: &str,
+    total: &mut usize,
+) -> std::io::Result<()> {
+    let mut result = Ok(());
     for entry in fs::read_dir(path)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
@@ -210,7 +221,10 @@ fn files(search_path: &mut SearchPath, at: usize, path: &Path, below: &str) -> s
             if below.is_empty() && [".d", ".wants", ".requires", ".upholds"].iter().any(|e| name.ends_with(e))
             {
                 // Passed over like a file that cannot be read: the drop-ins of one unit are not all there is.
-                drop(files(search_path, at, &entry.path(), &format!("{name}/")));
+                match files(search_path, at, &entry.path(), &format!("{name}/"), total) {
+                    Err(error) if error.kind() == ErrorKind::FileTooLarge => result = Err(error),
+                    _ => {}
+                }
             }
             continue;
         }
@@ -222,14 +236,21 @@ fn files(search_path: &mut SearchPath, at: usize, path: &Path, below: &str) -> s
         let found = match link(&entry.path(), &name, kind.is_symlink() && !drop_in) {
             Some(link) => Entry::Link(link),
             None if !below.is_empty() && !drop_in => Entry::Link(name.clone()),
-            None => match fs::read(entry.path()) {
-                Ok(bytes) => Entry::Text(bytes.into()),
+            None => match input::read(&entry.path()) {
+                Ok(bytes) => {
+                    limits::TOTAL_FILE_SIZE.add(total, bytes.len())?;
+                    Entry::Text(bytes.into())
+                }
+                Err(error) if error.kind() == ErrorKind::FileTooLarge => {
+                    result = Err(std::io::Error::new(error.kind(), format!("{below}{name}: {error}")));
+                    continue;
+                }
                 Err(_) => continue,
             },
         };
         search_path.put(at, format!("{below}{name}"), found);
     }
-    Ok(())
+    result
 }
 
 /// What units of ours say to woodward alone, as helpers: beside them, in a directory that nobody has named.
@@ -238,7 +259,13 @@ fn spell_out(search_path: &mut SearchPath, at: usize, path: &Path) {
     let names: Vec<String> = search_path.units(at).map(str::to_owned).collect();
     for name in names {
         let file = path.join(&name);
-        let Some(text) = fs::read_to_string(&file).ok().filter(|_| !file.is_symlink()) else { continue };
+        let Some(text) = input::read(&file)
+            .ok()
+            .and_then(|bytes| String::from_utf8(bytes).ok())
+            .filter(|_| !file.is_symlink())
+        else {
+            continue;
+        };
         if !text.contains("\n[X-Woodward]\n") {
             continue;
         }

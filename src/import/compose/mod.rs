@@ -16,7 +16,9 @@ mod yaml;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use super::size::Totals;
 use super::{Asked, Ids, Imported, Remark, dotenv, interpolation, short};
+use crate::input::limits::{ERRORS, NESTING};
 use crate::units::read::import::text::{Node, id, list, string};
 use yaml::{Node as Yaml, Value};
 
@@ -47,6 +49,7 @@ struct Project<'a> {
     completed: BTreeSet<String>,
     out: Imported,
     wrong: Vec<String>,
+    totals: Totals,
 }
 
 /// Makes a tree of the file; else everything that is wrong. `engine`: the program that runs containers.
@@ -65,6 +68,7 @@ pub fn import(asked: &Asked, engine: &str) -> Result<Imported, Vec<String>> {
         completed: BTreeSet::new(),
         out: Imported::default(),
         wrong: Vec::new(),
+        totals: Totals::default(),
     };
     project.read();
     if !project.wrong.is_empty() {
@@ -119,11 +123,15 @@ impl Project<'_> {
         let known = self.known();
         let (mut missing, mut wrong) = (Vec::new(), Vec::new());
         top.each_text(&mut |line, text| {
+            if self.totals.add_text(0).is_err() || ERRORS.check(wrong.len()).is_err() {
+                return;
+            }
             let mut names = Vec::new();
             match interpolation::fill(text, &known, &mut names) {
                 Ok(filled) => *text = filled,
                 Err(why) => wrong.push((line, why)),
             }
+            wrong.extend(self.totals.add_text(text.len()).err().map(|exceeded| (line, exceeded.into())));
             missing.extend(names.into_iter().map(|name| (line, name)));
         });
         wrong.into_iter().for_each(|(line, why)| self.refuse(line, why));
@@ -140,7 +148,7 @@ impl Project<'_> {
     }
 
     fn file(&mut self, path: &Path) -> Option<Yaml> {
-        let text = super::text::read(path).and_then(|text| {
+        let text = self.totals.read(path).and_then(|text| {
             yaml::read(&text).map_err(|why| format!("cannot read {}: {why}", path.display()))
         });
         text.map_err(|why| self.wrong.push(why)).ok()
@@ -171,12 +179,16 @@ impl Project<'_> {
         let Some((_, services)) = pairs.iter_mut().find(|(name, _)| name == "services") else { return };
         let Value::Map(services) = &mut services.value else { return };
         let directory = self.directory.clone();
-        services.iter_mut().for_each(|(_, service)| self.extend_one(service, &before, &directory, 16));
+        services.iter_mut().for_each(|(_, service)| self.extend_one(service, &before, &directory, 1));
     }
 
     /// Lays a service of this file, which lies in `directory`, over the one it extends, which may extend another.
-    fn extend_one(&mut self, service: &mut Yaml, file: &Yaml, directory: &Path, most: u32) {
-        let Some(extends) = merge::take(service, "extends").filter(|_| most > 0) else { return };
+    fn extend_one(&mut self, service: &mut Yaml, file: &Yaml, directory: &Path, depth: usize) {
+        let Some(extends) = merge::take(service, "extends").filter(|_| self.wrong.is_empty()) else { return };
+        if let Err(exceeded) = NESTING.check(depth) {
+            return self
+                .refuse(extends.line, format!("extends: {exceeded}; does the service extend itself?"));
+        }
         let name = extends.text().or_else(|| extends.get("service").and_then(Yaml::text)).unwrap_or_default();
         let path = extends.get("file").and_then(Yaml::text).map(|path| directory.join(path));
         let other = path.as_ref().map(|path| self.file(path).unwrap_or_default());
@@ -185,7 +197,10 @@ impl Project<'_> {
         let Some(mut base) = file.get("services").and_then(|services| services.get(name)).cloned() else {
             return self.refuse(extends.line, format!("extends {name}: no such service"));
         };
-        self.extend_one(&mut base, file, directory, most - 1);
+        if let Err(exceeded) = self.totals.add_text(base.size()) {
+            return self.refuse(extends.line, exceeded);
+        }
+        self.extend_one(&mut base, file, directory, depth + 1);
         if directory != self.directory {
             merge::begin_in(directory, &mut base);
         }
@@ -210,6 +225,11 @@ impl Project<'_> {
             self.refuse(services.line, "there is no service in it");
             return root;
         }
+        let containers = services.pairs().iter().map(|(_, service)| service::replicas(service) as usize);
+        if let Err(exceeded) = self.totals.add_children(containers.sum()) {
+            self.refuse(services.line, exceeded);
+            return root;
+        }
         let networks = self.networks(&services);
         let mut ids = Ids::default();
         if let Some(node) = &networks {
@@ -230,6 +250,9 @@ impl Project<'_> {
         for (name, service) in services.pairs() {
             let children = self.service(name, service, makes_networks);
             root.children.extend(children);
+            if self.totals.add_text(0).is_err() {
+                break;
+            }
         }
         root
     }

@@ -71,11 +71,17 @@ pub fn volumes_from(service: &Yaml) -> Vec<&str> {
     service.get("volumes_from").map(Yaml::texts).unwrap_or_default()
 }
 
+/// Returns how many containers a service has.
+pub fn replicas(service: &Yaml) -> u32 {
+    let replicas = service.get("scale").or_else(|| service.get("deploy")?.get("replicas"));
+    let count = replicas.and_then(Yaml::text).and_then(|text| text.parse::<u128>().ok());
+    count.map_or(1, |count| u32::try_from(count).unwrap_or(u32::MAX))
+}
+
 impl Project<'_> {
     /// A child for each of its containers.
     pub(super) fn service(&mut self, name: &str, service: &Yaml, networks: bool) -> Vec<Node> {
-        let replicas = service.get("scale").or_else(|| service.get("deploy")?.get("replicas"));
-        let count = replicas.and_then(Yaml::text).and_then(|text| text.parse::<u32>().ok()).unwrap_or(1);
+        let count = replicas(service);
         if count == 0 {
             self.note(service.line, name, "none of it is asked for");
         }
@@ -85,7 +91,7 @@ impl Project<'_> {
         }
         let child = self.children[name].clone();
         let mut nodes = Vec::new();
-        for number in 1..=count.min(100) {
+        for number in 1..=count {
             let id = if count == 1 { child.clone() } else { format!("{child}-{number}") };
             let before = (self.out.left.len(), self.out.notes.len());
             let mut node = Node { id, ..Node::default() };
@@ -97,6 +103,10 @@ impl Project<'_> {
                 self.out.left.truncate(before.0);
                 self.out.notes.truncate(before.1);
                 node.comments.clear();
+            }
+            if let Err(exceeded) = self.totals.add_service(&node) {
+                self.refuse(service.line, exceeded);
+                break;
             }
             nodes.push(node);
         }
@@ -155,11 +165,9 @@ impl Project<'_> {
     /// Ids of all containers of a service.
     fn copies(&self, name: &str, child: &str) -> Vec<String> {
         let service = self.top.get("services").and_then(|services| services.get(name));
-        let replicas = service
-            .and_then(|service| service.get("scale").or_else(|| service.get("deploy")?.get("replicas")));
-        match replicas.and_then(Yaml::text).and_then(|text| text.parse::<u32>().ok()).unwrap_or(1) {
+        match service.map_or(1, replicas) {
             1 => vec![child.to_owned()],
-            count => (1..=count.min(100)).map(|number| format!("{child}-{number}")).collect(),
+            count => (1..=count).map(|number| format!("{child}-{number}")).collect(),
         }
     }
 

@@ -4,6 +4,9 @@ use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_saphyr::Spanned;
+use serde_saphyr::budget::BudgetBreach;
+
+use crate::input::limits::{Exceeded, NODES, TOTAL_FILE_SIZE, YAML_NESTING};
 
 /// A value and its line.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -30,10 +33,42 @@ pub enum Value {
 
 /// The document, anchors and merges filled in.
 pub fn read(text: &str) -> Result<Node, String> {
-    serde_saphyr::from_str(text).map_err(|error| error.to_string().trim_start_matches("error: ").to_owned())
+    // The parser's own limits on aliases and merge keys would refuse a large file whose services share one anchor.
+    let options = serde_saphyr::options! {
+        budget: serde_saphyr::budget! {
+            max_nodes: NODES.max,
+            max_events: 4 * NODES.max,
+            max_aliases: NODES.max,
+            max_anchors: NODES.max,
+            max_merge_keys: NODES.max,
+            enforce_alias_anchor_ratio: false,
+            max_depth: YAML_NESTING.max,
+            max_total_scalar_bytes: TOTAL_FILE_SIZE.max,
+        },
+    };
+    serde_saphyr::from_str_with_options(text, options).map_err(|error| {
+        let limit = match error.without_snippet() {
+            serde_saphyr::Error::Budget { breach: BudgetBreach::Depth { .. }, .. } => YAML_NESTING,
+            serde_saphyr::Error::Budget { breach: BudgetBreach::Nodes { .. }, .. } => NODES,
+            serde_saphyr::Error::Budget { breach: BudgetBreach::ScalarBytes { .. }, .. } => TOTAL_FILE_SIZE,
+            _ => return error.to_string().trim_start_matches("error: ").to_owned(),
+        };
+        Exceeded(limit).into()
+    })
 }
 
 impl Node {
+    /// Returns roughly how many bytes a copy takes.
+    pub fn size(&self) -> usize {
+        size_of::<Node>()
+            + match &self.value {
+                Value::Null => 0,
+                Value::Text(text) => text.len(),
+                Value::List(list) => list.iter().map(Node::size).sum(),
+                Value::Map(pairs) => pairs.iter().map(|(key, node)| key.len() + node.size()).sum(),
+            }
+    }
+
     /// A value of a mapping.
     pub fn get(&self, key: &str) -> Option<&Node> {
         self.pairs().iter().find(|(name, _)| name == key).map(|(_, value)| value)

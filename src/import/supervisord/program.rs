@@ -59,7 +59,11 @@ impl Reader<'_> {
     /// Its processes with their priority.
     pub(super) fn program(&mut self, section: &Section, group: &str) -> Vec<(i64, Node)> {
         let name = section.name.split_once(':').map_or("", |(_, name)| name.trim());
-        let count = self.number(section, "numprocs", 1).clamp(0, 1000);
+        let count = self.number(section, "numprocs", 1).max(0);
+        if let Err(exceeded) = self.totals.add_children(usize::try_from(count).unwrap_or(usize::MAX)) {
+            self.refuse(&section.place, exceeded);
+            return Vec::new();
+        }
         let first = self.number(section, "numprocs_start", 0);
         let priority = self.number(section, "priority", 999);
         let Some(command) = section.keys.get("command").cloned() else {
@@ -76,7 +80,7 @@ impl Reader<'_> {
         let mut common = Node::default();
         self.common(section, &mut common);
         let mut processes = Vec::new();
-        for number in first..first + count {
+        for number in first..first.saturating_add(count) {
             let mut names = Names {
                 program: Some(name.to_owned()),
                 group: Some(group.to_owned()),
@@ -114,6 +118,9 @@ impl Reader<'_> {
                 node.comments.clear();
             }
             node.lines.extend(common.lines.iter().cloned());
+            if let Err(exceeded) = self.totals.add_service(&node) {
+                self.refuse(&section.place, exceeded);
+            }
             processes.push((priority, node));
             if !self.wrong.is_empty() {
                 break;

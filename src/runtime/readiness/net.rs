@@ -1,13 +1,15 @@
 //! Somebody accepts a connection, or writes a newline.
 
 use std::io;
+use std::os::fd::AsRawFd;
 use std::path::Path;
 
-use nix::sys::socket::{setsockopt, sockopt};
+use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, UnixAddr, setsockopt, sockopt};
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpStream, UnixStream};
 
 use super::NotReady;
+use crate::input::hang;
 
 /// A TCP connection to `host:port` is accepted.
 pub(crate) async fn tcp(address: &str) -> Result<(), NotReady> {
@@ -61,7 +63,19 @@ fn named(address: &str, hosts: &str) -> Option<std::net::SocketAddr> {
 
 /// A connection to this unix socket is accepted.
 pub(crate) async fn unix(path: &Path) -> Result<(), NotReady> {
-    UnixStream::connect(path).await.map(drop).map_err(|e| NotReady::because(path.display(), &e))
+    let connected = if hang::is_safe(path) {
+        UnixStream::connect(path).await.map(drop)
+    } else {
+        // Even a non-blocking `connect` blocks while it looks up the path.
+        let file = path.to_owned();
+        let connect = move || -> io::Result<()> {
+            let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
+            let client = socket::socket(AddressFamily::Unix, SockType::Stream, flags, None)?;
+            Ok(socket::connect(client.as_raw_fd(), &UnixAddr::new(&file)?)?)
+        };
+        hang::in_background("connect", &[path], connect).await
+    };
+    connected.map_err(|e| NotReady::because(path.display(), &e))
 }
 
 /// Resolves at the first newline; never if the other side closes without one.

@@ -21,6 +21,7 @@ use woodward_engine::{Exit, Time};
 use super::WorkerEvent;
 use super::commands::Additions;
 use super::state::{Aim, Outcome, Step, WorkerState};
+use crate::input::hang::{self, Task};
 use crate::os::{SpawnError, clock, held_sockets};
 use crate::plan::sockets::FIRST;
 
@@ -63,23 +64,56 @@ impl Drop for Waits {
 }
 
 /// Numbers in the process, descriptors here.
-type Descriptors = Vec<(i32, Arc<OwnedFd>)>;
+pub(super) type Descriptors = Vec<(i32, Arc<OwnedFd>)>;
+
+/// Sockets whose files, or whose service's `directories`, are on a file system that did not respond at once.
+pub(super) enum SlowSockets {
+    Opening { _task: Task },
+    Opened(Result<Vec<Arc<OwnedFd>>, SpawnError>),
+}
 
 impl WorkerState {
-    /// Its sockets, opened if they are not open, and what its process is told of them.
-    pub(super) fn sockets(&self) -> Result<(Descriptors, Additions), SpawnError> {
+    /// Opens the service's sockets. `None`: a file system has not responded yet; the step is taken again when it has.
+    fn open_sockets(self: &Arc<WorkerState>) -> Option<Result<Vec<Arc<OwnedFd>>, SpawnError>> {
+        let mut log = self.lock();
+        match log.slow_sockets.take().map(|slow| *slow) {
+            Some(SlowSockets::Opened(result)) => return Some(result),
+            Some(opening) => {
+                log.slow_sockets = Some(Box::new(opening));
+                return None;
+            }
+            None => drop(log),
+        }
+        let (os, wanted) = (self.context.os.clone(), self.child.plan.listen.clone());
+        let unfinished = match hang::try_now(os.open_sockets_of(self.child.program(true), wanted)) {
+            Ok(result) => return Some(result),
+            Err(unfinished) => unfinished,
+        };
+        let worker = Arc::downgrade(self);
+        let task = tokio::spawn(async move {
+            let opened = Box::new(SlowSockets::Opened(unfinished.await));
+            if let Some(worker) = worker.upgrade() {
+                worker.record(|log| log.slow_sockets = Some(opened));
+            }
+        });
+        self.lock().slow_sockets = Some(Box::new(SlowSockets::Opening { _task: Task(task.abort_handle()) }));
+        None
+    }
+
+    /// Returns the descriptors and variables that pass the sockets to the process. `None`: they are not open yet.
+    pub(super) fn sockets(self: &Arc<WorkerState>) -> Result<Option<(Descriptors, Additions)>, SpawnError> {
         let wanted = &self.child.plan.listen;
         if wanted.is_empty() {
-            return Ok(Default::default());
+            return Ok(Some(Default::default()));
         }
-        let open = self.context.os.sockets(&self.child.program(true), wanted)?;
+        let Some(open) = self.open_sockets().transpose()? else { return Ok(None) };
         let names: Vec<&str> = wanted.iter().map(|listen| listen.name.as_str()).collect();
         let additions = vec![
             ("LISTEN_FDS", open.len().to_string()),
             ("LISTEN_FDNAMES", names.join(":")),
             ("LISTEN_PID", OWN_PID.to_owned()),
         ];
-        Ok(((FIRST..).zip(open).collect(), additions))
+        Ok(Some(((FIRST..).zip(open).collect(), additions)))
     }
 
     /// Waits for the first connection.
@@ -97,15 +131,12 @@ impl WorkerState {
         if log.lazy.waits.is_some() {
             return None;
         }
-        let told = std::mem::replace(&mut log.lazy.told, true);
         drop(log);
-        let sockets: Vec<_> = match self.sockets() {
+        let sockets: Vec<_> = match self.sockets().transpose()? {
             Ok((sockets, _)) => sockets.into_iter().map(|(_, socket)| socket).collect(),
-            Err(error) => {
-                self.lock().lazy.told = told;
-                return Some(self.ends(Outcome::Failed(Box::new((&error).into()))));
-            }
+            Err(error) => return Some(self.ends(Outcome::Failed(Box::new((&error).into())))),
         };
+        let told = std::mem::replace(&mut self.lock().lazy.told, true);
         if !told {
             self.say(WorkerEvent::Started);
         }
@@ -136,12 +167,7 @@ impl WorkerState {
         }
         let at_once = clock::now().since(log.lazy.since) < MIN_RUN_TIME;
         drop(log);
-        let waiting = || {
-            self.sockets().is_ok_and(|(all, _)| {
-                held_sockets::is_called(&all.into_iter().map(|(_, socket)| socket).collect::<Vec<_>>())
-            })
-        };
-        if at_once && waiting() {
+        if at_once && held_sockets::is_called(&self.context.os.sockets_if_open(&plan.listen)) {
             return false;
         }
         self.context.os.rest(&self.child.path, self.generation.0);

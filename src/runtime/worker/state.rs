@@ -20,7 +20,7 @@ use tokio::net::unix::pipe;
 use tokio::task::AbortHandle;
 use woodward_engine::{Exit, Fate, Gen, Incident, Time};
 
-use super::listening::Lazy;
+use super::listening::{Lazy, SlowSockets};
 use super::{Look, StartError, Worker, WorkerEvent, commands};
 use crate::os::notify::NotifyServer;
 use crate::os::pressure::Pressure;
@@ -134,6 +134,7 @@ pub(super) struct Log {
     overdue: bool,
     pub(super) outcome: Option<Outcome>,
     pub(super) lazy: Lazy,
+    pub(super) slow_sockets: Option<Box<SlowSockets>>,
     rare: Option<Box<Rare>>,
     #[cfg(test)]
     panic_next: bool,
@@ -268,6 +269,7 @@ impl WorkerState {
             overdue: false,
             outcome: None,
             lazy: Lazy::default(),
+            slow_sockets: None,
             rare: None,
             #[cfg(test)]
             panic_next: false,

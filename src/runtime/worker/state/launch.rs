@@ -16,10 +16,15 @@ use crate::runtime::command;
 use crate::runtime::health::Life;
 use crate::runtime::worker::WorkerEvent;
 use crate::runtime::worker::commands::{self, Additions};
+use crate::runtime::worker::listening::Descriptors;
 use crate::tree::units;
 
 impl WorkerState {
-    pub(super) fn launch_main(self: &Arc<WorkerState>) {
+    /// Starts the main process with the result of [`WorkerState::sockets`].
+    pub(super) fn launch_main(
+        self: &Arc<WorkerState>,
+        sockets: Result<(Descriptors, Additions), SpawnError>,
+    ) {
         let plan = &self.child.plan;
         if let Some(error) = self.context.faults.at_launch(&self.child.path) {
             self.lock().main = Main::Refused(error.into());
@@ -31,7 +36,7 @@ impl WorkerState {
         let starved = self.starved();
         self.lock().note_starved(starved);
         let mut additions = self.own_names();
-        let (mut descriptors, of_sockets) = match self.sockets() {
+        let (mut descriptors, of_sockets) = match sockets {
             Ok(sockets) => sockets,
             Err(error) => {
                 self.lock().main = Main::Refused(error.into());

@@ -62,10 +62,11 @@ impl WorkerState {
         }
         let hook = self.child.plan.before_start.get(n);
         match (helper, hook) {
-            (Helper::Idle, None) => self.finds_room().then(|| {
-                self.launch_main();
-                Step::Launching
-            }),
+            (Helper::Idle, None) if !self.finds_room() => None,
+            (Helper::Idle, None) => {
+                self.launch_main(self.sockets().transpose()?);
+                Some(Step::Launching)
+            }
             (Helper::Idle, Some(command)) => self.help(command, Vec::new()),
             (Helper::Running(_), _) => None,
             (Helper::Over(end), hook) => match verdict("before_start", hook, end) {
@@ -76,6 +77,11 @@ impl WorkerState {
     }
 
     fn launching(&self) -> Option<Step> {
+        let is_unwanted = self.lock().aim > Aim::Run;
+        if is_unwanted && self.context.os.withdraw_start(&self.child.path, self.generation.0) {
+            self.lock().main = Main::NotYet;
+            return Some(self.ends(Outcome::Ended(Exit::Code(0))));
+        }
         let refused = match &self.lock().main {
             Main::NotYet | Main::Launched => return None,
             Main::Refused(error) => Some(StartError::from(&**error)),
@@ -217,7 +223,9 @@ impl WorkerState {
     /// The outcome is settled, what is left of it must go.
     pub(in crate::runtime::worker) fn ends(&self, outcome: Outcome) -> Step {
         self.seek_no_more();
-        self.lock().outcome.get_or_insert(outcome);
+        let mut log = self.lock();
+        log.slow_sockets = None;
+        log.outcome.get_or_insert(outcome);
         Step::Clearing
     }
 

@@ -1,0 +1,128 @@
+//! Access to input that woodward does not control: it may be endless, or on a file system that never responds.
+
+pub(crate) mod hang;
+pub(crate) mod limits;
+
+use std::fs::File;
+use std::io::{self, ErrorKind, Read};
+use std::os::fd::AsFd;
+use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+
+use limits::Limit;
+
+/// How long to wait for a file system to deliver a file, or for a pipe to get a writer.
+pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How to treat a pipe or terminal whose writer is silent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Silence {
+    /// Wait as long as the writer is there.
+    Wait,
+    /// Fail after the timeout.
+    Fail,
+}
+
+/// Reads a configuration file, which may be a pipe or a terminal.
+pub(crate) fn read(path: &Path) -> io::Result<Vec<u8>> {
+    read_with(path, limits::FILE_SIZE, READ_TIMEOUT, Silence::Wait)
+}
+
+/// Reads a file that woodward has recorded. These are much larger than configuration files.
+#[cfg(feature = "full")]
+pub(crate) fn read_recording(path: &Path) -> io::Result<String> {
+    let bytes = read_with(path, limits::RECORDING_SIZE, READ_TIMEOUT, Silence::Wait)?;
+    String::from_utf8(bytes).map_err(|_| io::Error::new(ErrorKind::InvalidData, "it is not UTF-8 text"))
+}
+
+/// Returns the paths of the entries of a directory.
+pub(crate) fn list(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    hang::within(directory, READ_TIMEOUT, |path| path.read_dir()?.map(|entry| Ok(entry?.path())).collect())
+}
+
+/// Returns `path` with its symbolic links resolved, or as written if that fails.
+pub(crate) fn resolved(path: &Path) -> PathBuf {
+    hang::within(path, READ_TIMEOUT, |path| path.canonicalize()).unwrap_or_else(|_| path.to_owned())
+}
+
+/// Reads a regular file for a hint or a warning. It never consumes a pipe, and it waits only briefly.
+pub(crate) fn peek(path: &Path, length: usize) -> Option<Vec<u8>> {
+    let start = hang::within(path, hang::CHECK_TIMEOUT, move |path| {
+        let mut start = Vec::new();
+        if !path.metadata()?.is_file() {
+            return Err(ErrorKind::InvalidInput.into());
+        }
+        File::open(path)?.take(length as u64).read_to_end(&mut start)?;
+        Ok(start)
+    });
+    start.ok()
+}
+
+enum Opened {
+    Contents(Vec<u8>),
+    Stream(File),
+}
+
+/// Reads a file up to a limit.
+pub(crate) fn read_with(
+    path: &Path,
+    limit: Limit,
+    timeout: Duration,
+    silence: Silence,
+) -> io::Result<Vec<u8>> {
+    let opened = hang::within(path, timeout, move |path| {
+        // Without this flag, opening a named pipe waits for a writer.
+        let file = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path)?;
+        let metadata = file.metadata()?;
+        if !metadata.is_file() {
+            return Ok(Opened::Stream(file));
+        }
+        limit.check(usize::try_from(metadata.len()).unwrap_or(usize::MAX))?;
+        // The size can be wrong: the file may grow, or be one of /proc.
+        let mut bytes = Vec::new();
+        file.take(limit.max as u64 + 1).read_to_end(&mut bytes)?;
+        limit.check(bytes.len())?;
+        Ok(Opened::Contents(bytes))
+    });
+    match opened? {
+        Opened::Contents(bytes) => Ok(bytes),
+        Opened::Stream(stream) => read_stream(stream, limit, timeout, silence),
+    }
+}
+
+fn read_stream(mut stream: File, limit: Limit, timeout: Duration, silence: Silence) -> io::Result<Vec<u8>> {
+    let timeout = PollTimeout::try_from(timeout).unwrap_or(PollTimeout::MAX);
+    let silent = || io::Error::new(ErrorKind::TimedOut, "it is a pipe, and no process writes to it");
+    // A named pipe that has not had a writer yet reads as empty, but `poll` does not report it as closed.
+    let mut may_lack_writer = stream.metadata()?.file_type().is_fifo();
+    let (mut bytes, mut part) = (Vec::new(), vec![0; 64 << 10]);
+    let mut timed_out = false;
+    loop {
+        match stream.read(&mut part) {
+            Ok(0) if !may_lack_writer => return Ok(bytes),
+            Ok(0) if timed_out => return Err(silent()),
+            Ok(0) => {}
+            Ok(count) => {
+                limit.check(bytes.len() + count)?;
+                bytes.extend_from_slice(&part[..count]);
+                (may_lack_writer, timed_out) = (false, false);
+                continue;
+            }
+            Err(error) if !matches!(error.kind(), ErrorKind::Interrupted | ErrorKind::WouldBlock) => {
+                return Err(error);
+            }
+            Err(_) if timed_out && silence == Silence::Fail => return Err(silent()),
+            Err(_) => {}
+        }
+        match poll(&mut [PollFd::new(stream.as_fd(), PollFlags::POLLIN)], timeout) {
+            Ok(0) => timed_out = true,
+            Ok(_) => may_lack_writer = false,
+            Err(Errno::EINTR) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+}

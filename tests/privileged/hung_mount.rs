@@ -1,0 +1,191 @@
+//! A file system that never responds delays only the services that use it.
+
+use std::ffi::CString;
+use std::fs::{self, File};
+use std::os::fd::AsRawFd;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::ptr::null;
+
+use crate::support::bed::{Bed, kill, write_program};
+use crate::support::daemon::daemon_pid;
+
+/// A directory that can be made to hang. The mounts are visible only to the calling thread and its child processes.
+struct Share {
+    directory: tempfile::TempDir,
+    /// The server's end of a FUSE connection, which is never read.
+    server: Option<File>,
+}
+
+fn c_path(path: &Path) -> CString {
+    CString::new(path.as_os_str().as_bytes()).unwrap()
+}
+
+#[track_caller]
+fn succeeds(result: libc::c_int) {
+    assert_eq!(result, 0, "this test needs root and /dev/fuse: {}", std::io::Error::last_os_error());
+}
+
+impl Share {
+    fn new() -> Share {
+        let directory = tempfile::tempdir().unwrap();
+        let (path, private) = (c_path(directory.path()), libc::MS_REC | libc::MS_PRIVATE);
+        // SAFETY: the strings outlive the calls.
+        unsafe {
+            succeeds(libc::unshare(libc::CLONE_NEWNS));
+            succeeds(libc::mount(null(), c"/".as_ptr(), null(), private, null()));
+            succeeds(libc::mount(c"share".as_ptr(), path.as_ptr(), c"tmpfs".as_ptr(), 0, null()));
+        }
+        Share { directory, server: None }
+    }
+
+    fn join(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
+    }
+
+    fn fill_in(&self, text: &str) -> String {
+        text.replace("SHARE", self.directory.path().to_str().unwrap())
+    }
+
+    fn hang(&mut self) {
+        let server = File::options().read(true).write(true).open("/dev/fuse").expect("this test needs FUSE");
+        let options = format!("fd={},rootmode=40000,user_id=0,group_id=0", server.as_raw_fd());
+        let (options, path) = (CString::new(options).unwrap(), c_path(self.directory.path()));
+        // SAFETY: the strings outlive the call.
+        succeeds(unsafe {
+            libc::mount(c"hung".as_ptr(), path.as_ptr(), c"fuse".as_ptr(), 0, options.as_ptr().cast())
+        });
+        self.server = Some(server);
+    }
+
+    /// Does `umount -l`. Calls that already hang go on hanging.
+    fn detach(&self) {
+        // SAFETY: the string outlives the call.
+        unsafe { libc::umount2(c_path(self.directory.path()).as_ptr(), libc::MNT_DETACH) };
+    }
+
+    /// Makes the healthy directory visible again, and ends the calls that hang.
+    fn recover(&mut self) {
+        self.detach();
+        self.server = None;
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        self.recover();
+        self.detach();
+    }
+}
+
+const HEAD: &str = "id = \"t\"\norder = \"dependencies\"\nintensity = 100000\n\
+                    [[child]]\nid = \"other\"\ncommand = \"sleep 1000\"\n";
+
+/// Kills a service and waits until another process has replaced it.
+fn crash_and_wait(bed: &Bed, path: &str) {
+    let pid = bed.pid(path);
+    kill(pid, libc::SIGKILL);
+    bed.wait("the restart", |bed| bed.state(path) == "up" && bed.row(path)["pid"] != pid);
+}
+
+#[test]
+fn every_kind_of_path_delays_only_its_own_service() {
+    let mut share = Share::new();
+    let links = tempfile::tempdir().unwrap();
+    std::os::unix::fs::symlink(share.join("linked"), links.path().join("link")).unwrap();
+    for name in ["bin", "cwd", "linked"] {
+        fs::create_dir(share.join(name)).unwrap();
+    }
+    write_program(&share.join("bin/serve"), "#!/bin/sh\nexec sleep 1000\n");
+    let sleep = "command = \"sleep 1000\"";
+    let services = [
+        ("directories", format!("{sleep}\ndirectories = [\"SHARE/spool\"]")),
+        ("link", format!("{sleep}\ndirectories = [\"{}/link/spool\"]", links.path().display())),
+        ("cwd", format!("{sleep}\nworking_directory = \"SHARE/cwd\"")),
+        ("program", "command = \"SHARE/bin/serve\"".to_owned()),
+        ("search", "command = \"serve\"\nenvironment.PATH = \"SHARE/bin:/usr/bin:/bin\"".to_owned()),
+        ("hook", format!("{sleep}\nbefore_start = [[\"SHARE/bin/true\"]]")),
+        ("socket", format!("{sleep}\nlisten = [{{ unix = \"SHARE/listen.sock\" }}]")),
+        ("ready-unix", format!("{sleep}\nready.unix = \"SHARE/ready.sock\"")),
+        ("ready-file", "command = [\"sh\", \"-c\", \"date >SHARE/ready; exec sleep 1000\"]\nready.file = \"SHARE/ready\"".to_owned()),
+    ];
+    write_program(&share.join("bin/true"), "#!/bin/sh\n");
+    let _listener = std::os::unix::net::UnixListener::bind(share.join("ready.sock")).unwrap();
+    let children: String =
+        services.iter().map(|(id, keys)| format!("[[child]]\nid = \"{id}\"\n{keys}\n")).collect();
+    let logger = "[[child]]\nid = \"logger\"\noutput.file = \"SHARE/log\"\n\
+                  command = [\"sh\", \"-c\", \"echo started; exec sleep 1000\"]\n";
+    let bed = Bed::up(&share.fill_in(&format!("{HEAD}{logger}{children}")));
+    let paths: Vec<String> = services.iter().map(|(id, _)| format!("t/{id}")).collect();
+    let daemon = daemon_pid(&bed);
+
+    share.hang();
+    for path in &paths {
+        let pid = bed.pid(path);
+        kill(pid, libc::SIGKILL);
+        bed.wait("the waiting start", |bed| bed.state(path) == "starting" && bed.row(path)["pid"] != pid);
+    }
+    crash_and_wait(&bed, "t/logger");
+    crash_and_wait(&bed, "t/other");
+    for path in ["t/directories", "t/hook", "t/socket"] {
+        bed.ask(&["stop", path]);
+    }
+    assert_eq!(daemon_pid(&bed), daemon, "the keeper replaced a daemon that hung");
+
+    // The earlier calls still hang, and new starts must not queue behind them.
+    share.detach();
+    for path in ["t/directories", "t/hook", "t/socket"] {
+        bed.ask(&["start", path]);
+    }
+    share.server = None;
+    bed.wait("all services", |bed| paths[..7].iter().all(|path| bed.state(path) == "up"));
+    bed.stop();
+}
+
+#[test]
+fn more_hung_starts_than_the_keeper_has_room_for_delay_neither_others_nor_the_shutdown() {
+    let mut share = Share::new();
+    let pool = "[[child]]\nid = \"w${n}\"\neach.n = 150\ncommand = \"sleep 1000\"\nworking_directory = \"SHARE/${n}\"\n";
+    share.hang();
+    let bed = Bed::started(&share.fill_in(&format!("{HEAD}{pool}")));
+    bed.wait("the starts", |bed| bed.state("t/other") == "up" && bed.state("t/w149") == "starting");
+    crash_and_wait(&bed, "t/other");
+    bed.stop();
+}
+
+#[test]
+fn check_warns_about_hung_paths_and_apply_refuses_a_hung_file() {
+    let mut share = Share::new();
+    let bed = Bed::up(HEAD);
+    share.hang();
+    let keys =
+        "command = \"SHARE/serve\"\nworking_directory = \"SHARE/cwd\"\ndirectories = [\"SHARE/spool\"]";
+    let file = bed.write("new.toml", &share.fill_in(&format!("{HEAD}[[child]]\nid = \"new\"\n{keys}\n")));
+    let checked = bed.command().arg("check").arg(&file).output().unwrap();
+    let text = String::from_utf8_lossy(&checked.stdout);
+    assert!(checked.status.success(), "{text}");
+    assert_eq!(text.matches("the file system does not respond").count(), 3, "{text}");
+
+    bed.write("new.toml", &share.fill_in(&format!("{HEAD}environment_file = [\"SHARE/a\", \"-SHARE/b\"]\n")));
+    let pid = bed.pid("t/other");
+    let applied = bed.client(&["apply", file.to_str().unwrap()]);
+    let text = String::from_utf8_lossy(&[applied.stdout, applied.stderr].concat()).into_owned();
+    assert_eq!(applied.status.code(), Some(78), "{text}");
+    assert!(text.contains("/a: the file system does not respond"), "{text}");
+    assert_eq!(bed.pid("t/other"), pid);
+    bed.stop();
+}
+
+#[test]
+fn check_warns_about_an_existing_directory_that_the_user_cannot_write_to() {
+    let bed = Bed::new();
+    let data = bed.path().join("data");
+    let tree = format!("{HEAD}user = \"nobody\"\ndirectories = [\"{}\"]\n", data.display());
+    let file = bed.write("t.toml", &tree);
+    let check = || String::from_utf8(bed.command().arg("check").arg(&file).output().unwrap().stdout).unwrap();
+    assert!(!check().contains("belongs to"), "{}", check());
+    fs::create_dir(&data).unwrap();
+    assert!(check().contains("belongs to root, and user nobody cannot write to it"), "{}", check());
+    assert!(std::process::Command::new("chown").arg("nobody").arg(&data).status().unwrap().success());
+    assert!(!check().contains("belongs to"), "{}", check());
+}
