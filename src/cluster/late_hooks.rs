@@ -44,7 +44,7 @@ pub(super) async fn run(means: &Means, group: &Name) {
                 if ended.status == ExitStatus::Code(0) { Ok(()) } else { Err(ended.describe()) }
             };
             if let Err(why) = attempt.await {
-                let why = crate::plan::hide(&plan.secrets, &why);
+                let why = crate::secrets::hide(&plan.secrets, &why);
                 let text = format!("after_stop {}, run after the lease expired: {why}", hook[0]);
                 let record = means.kernel.record();
                 record.fact(FactLine::note(

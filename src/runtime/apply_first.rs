@@ -11,10 +11,11 @@ use super::apply::{Forecast, PathForecast, Refused, What};
 use super::inbox::{ApplyStep, Input};
 use super::{Handle, Who};
 use crate::os::clock;
+use crate::plan::Plan;
 use crate::plan::diff::Effect;
-use crate::plan::{Plan, hide};
 use crate::record::fact::FactLine;
 use crate::record::format::{self, parent};
+use crate::secrets::hide;
 use crate::tree::WrittenKey;
 
 /// The key in tree files, and the field that marks the events of such a run.
