@@ -456,8 +456,3 @@ pub enum KillMode {
     /// Both to the main process only; the others are never waited for.
     Process,
 }
-
-#[cfg(test)]
-mod tests {
-    use super::hide;
-}

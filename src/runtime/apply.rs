@@ -425,7 +425,12 @@ impl Handle {
             return Ok(());
         }
         let done = command::succeed(&self.os, "+before_apply", &running.before_apply, HOOK_TIMEOUT).await;
-        done.map_err(|(command, why)| Refused::Hook { tree: forecast.tree, command, why })
+        let hide = |text: String| crate::secrets::hide(&running.secrets, &text);
+        done.map_err(|(command, why)| Refused::Hook {
+            tree: forecast.tree,
+            command: hide(command),
+            why: hide(why),
+        })
     }
 
     /// Runs the one-shots that go first, and returns their paths. An undo skips them: an old migration must not run against a
