@@ -90,7 +90,6 @@ fn every_failover_key_takes_effect_or_is_refused_or_explained() {
         table.apply(&bed, "address", "[]");
         assert!(!has_address("10.9.0.60") && has_address("10.9.0.1"));
 
-        table.assert_refused(&bed, "policy", r#""strict""#, "g is strict");
         table.assert_refused(&bed, "engine", r#""pacemaker""#, "[failover]");
         assert!(table.apply(&bed, "with", r#"["x"]"#).contains("woodward cluster move g"));
         assert!(table.apply(&bed, "apart", r#"["y"]"#).contains("woodward cluster move g"));
@@ -107,6 +106,8 @@ fn every_failover_key_takes_effect_or_is_refused_or_explained() {
 
         table.apply(&bed, "isolate", r#""pid""#);
         assert_ne!(bed.pid("g/a"), pid);
+        table.apply(&bed, "gate", "true");
+        table.assert_refused(&bed, "policy", r#""strict""#, "g is strict");
 
         table.apply(&other, "nodes", r#"["n1"]"#);
         table.apply(&bed, "nodes", r#"["n1"]"#);
