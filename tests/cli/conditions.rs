@@ -19,7 +19,7 @@ fn metric(path: &str, condition: &str) -> String {
 
 #[test]
 fn failing_health_checks_degrade_a_service_and_its_tree_until_a_check_succeeds() {
-    let health = "health = { exec = \"test ! -e broken\", every = \"200ms\", misses = 10000 }";
+    let health = "health = { exec = \"test ! -e broken\", every = \"200ms\", misses = 1000 }";
     let bed = Bed::up(&format!("id = \"t\"\n{SLEEPER}{health}\n"));
     bed.write("broken", "");
     let row = wait_for(&bed, "t/a", "degraded");
