@@ -160,7 +160,8 @@ impl Engine {
 
     fn exceeded(&mut self, n: NodeIx, c: ChildIx, own: Option<Limit>) {
         if self.is_on_trial(c) {
-            self.fact(c, What::LimitExceeded { then: Exhausted::Park, own_limit: own.is_some() });
+            // It is reported like a limit of the child's own, because only the child is parked.
+            self.fact(c, What::LimitExceeded { then: Exhausted::Park, own_limit: true });
             if own.is_none() {
                 // Otherwise the next crash of any sibling would end the supervisor because of this release.
                 self.nodes[n].window.clear();

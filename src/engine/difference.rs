@@ -279,22 +279,24 @@ impl Engine {
         let changed: HashSet<ChildIx> = changed.into_iter().collect();
         let along: HashMap<ChildIx, ChildIx> = along.into_iter().collect();
         let above = self.nodes[n].path;
-        let planned: HashMap<&str, Restart> =
-            new.items.iter().map(|item| (&*item.id, item.restart)).collect();
+        let planned: HashMap<&str, &Item> = new.items.iter().map(|item| (&*item.id, &**item)).collect();
         let released: HashSet<ChildIx> = new
             .items
             .iter()
             .filter_map(|item| self.child_by_id(n, &item.id).filter(|&c| self.is_released_by(c, item)))
             .collect();
         let of = |c: ChildIx| {
-            let own = self.child[c].item.restart;
-            let restart = planned.get(&*self.child[c].item.id).copied().unwrap_or(own);
+            let own = &*self.child[c].item;
+            let item = planned.get(&*own.id).copied().unwrap_or(own);
+            // A temporary child that is stopped with its group comes back only if it has changed.
+            let is_dropped =
+                item.restart == Restart::Temporary && (item.worker().is_none() || item.key == own.key);
             let runs = !matches!(self.child[c].st, ChildStatus::Down);
             let with = along.get(&c).map(|&with| self.places.spell(self.child[with].path));
             match with {
                 _ if removed.contains(&c) => Outlook::Stops,
                 _ if changed.contains(&c) => Outlook::Restarts(None),
-                Some(_) if restart == Restart::Temporary => Outlook::Stops,
+                Some(_) if is_dropped => Outlook::Stops,
                 Some(with) if runs => Outlook::Restarts(Some(with)),
                 Some(_) => Outlook::Starts,
                 None if released.contains(&c) => Outlook::Starts,

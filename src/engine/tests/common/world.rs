@@ -12,6 +12,7 @@ use woodward_engine::adopt::{SavedPath, SavedState};
 use woodward_engine::event::{FailedStart, PathId};
 use woodward_engine::spec::*;
 use woodward_engine::trace::Replay;
+use woodward_engine::trial::Trial;
 use woodward_engine::{
     Apply, Effect, Engine, Event, Exit, Fate, Found, Gen, Reason, Reply, ReqId, Saved, Time, Verb, What,
 };
@@ -644,6 +645,10 @@ impl World {
                 match fact.what {
                     What::Stopping { .. } => drop(self.ending.insert(path)),
                     What::Starting => self.starting = fact.generation,
+                    // The restarts of a release that is parked on trial no longer count against its supervisor.
+                    What::LimitExceeded { .. } if self.engine.trial(fact.path) != Trial::None => {
+                        self.windows.remove(path.rsplit_once('/').map_or("", |(above, _)| above));
+                    }
                     What::Restart { count, intensity, period, own_limit, .. } if count > 0 => {
                         assert!(count <= intensity, "{path}: restart {count} of {intensity}");
                         if !own_limit {

@@ -730,7 +730,7 @@ fn a_pool_is_not_stopped_while_the_one_shot_it_needs_runs_or_has_failed() {
         &[("new", &tree.replace("key=1", "key=2"))],
         "boot => open t, start m
          m started =>
-         m exit 0 => start b, start a
+         m exit 0 => start a, start b
          a started =>
          b started => ready t, reply ok
          apply of new => start m
