@@ -306,6 +306,15 @@ impl<H: DaemonApi> Asker<H> {
                 let why = told.failure.as_deref().or_else(|| rows.get(path)?.reason.as_deref());
                 (why.unwrap_or(kind.clause()).to_owned(), Some(format!("woodward why {path}")))
             }
+            // A deploy script's restart must not undo an operator's stop.
+            ErrorKind::Held
+                if verb == "restart"
+                    && rows
+                        .get(path)
+                        .is_some_and(|row| !matches!(row.state, State::Up | State::Starting)) =>
+            {
+                ("it is stopped".to_owned(), Some(format!("woodward start {path}")))
+            }
             ErrorKind::Held => {
                 if let Some(problem) = told.promise.as_ref().and_then(|promise| promise.refusal(&view)) {
                     return Some(problem);

@@ -307,9 +307,8 @@ async fn children_are_steered_added_and_removed_while_it_runs() {
     assert_eq!(row(&running, "t/task").held.unwrap().by, "the program");
     running.release("t/task").await.unwrap();
     running.stop_child("t/task").await.unwrap();
-    running.restart("t/task").await.unwrap();
-    assert_eq!(row(&running, "t/task").state, State::Up);
-    running.stop_child("t/task").await.unwrap();
+    let held = running.restart("t/task").await.unwrap_err().to_string();
+    assert_eq!(held, "cannot restart t/task: it is held");
     running.start_child_again("t/task").await.unwrap();
 
     running.start_child("t/s", Service::new("service", ["sleep", "1000"])).await.unwrap();

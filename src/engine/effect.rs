@@ -156,7 +156,7 @@ pub enum ErrorKind {
     Overtaken,
     /// *Beyond OTP*: that tree exists already.
     TreeExists,
-    /// *Beyond OTP*: it is held, or a restart is refused because one of its dependencies is stopped or parked.
+    /// *Beyond OTP*: it is held, or a restart is refused because it or one of its dependencies is stopped or parked.
     Held,
 }
 
@@ -175,7 +175,7 @@ impl ErrorKind {
             ErrorKind::Temporary => "it is temporary, and its supervisor has forgotten it",
             ErrorKind::Overtaken => "another request or a stop from above came in between",
             ErrorKind::TreeExists => "that tree runs already",
-            ErrorKind::Held => "it is held, or one of its dependencies is stopped or parked",
+            ErrorKind::Held => "it is held",
         }
     }
 }

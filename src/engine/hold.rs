@@ -18,12 +18,8 @@ use crate::{Effect, Engine, Reply};
 
 impl Engine {
     /// A person's verb has arrived.
-    pub(crate) fn by_hand(&mut self, mut request: Request) {
+    pub(crate) fn by_hand(&mut self, request: Request) {
         let Request { id, to, .. } = request;
-        if matches!(request.verb, Verb::Restart { .. }) && self.places[to].is_stopped() {
-            // As in systemd and supervisord, restarting a stopped service starts it.
-            request.verb = Verb::Start;
-        }
         match request.verb {
             Verb::Hold { until } => {
                 self.hold(to, until);

@@ -347,7 +347,7 @@ impl Engine {
                 self.terminate(n, id, c)
             }
             Verb::Restart { only } => match self.child[c].st {
-                _ if self.places[to].is_stopped() => Some(Reply::Error(ErrorKind::Overtaken)),
+                _ if self.places[to].is_stopped() => Some(Reply::Error(ErrorKind::Held)),
                 ChildStatus::Starting | ChildStatus::Up { .. } if self.could_not_return(n, c, only) => {
                     Some(Reply::Error(ErrorKind::Held))
                 }
@@ -411,7 +411,10 @@ impl Engine {
             .find(|item| item.id == name && !self.nodes[n].sup.is_pool())
             .cloned();
         match (verb, planned) {
-            (Verb::Start | Verb::Restart { .. }, Some(_)) if self.places[to].is_stopped() => {
+            (Verb::Restart { .. }, Some(_)) if self.places[to].is_stopped() => {
+                Some(Reply::Error(ErrorKind::Held))
+            }
+            (Verb::Start, Some(_)) if self.places[to].is_stopped() => {
                 Some(Reply::Error(ErrorKind::Overtaken))
             }
             (Verb::Start | Verb::Restart { .. }, Some(item)) => {

@@ -13,8 +13,12 @@ fn what_is_stopped_stays_down_until_it_is_started() {
     assert!(text.contains("stopped after"), "{text}");
     assert!(!lives(pid));
     check(&bed, &["status"], 0, &["degraded, 2 of 3 up", "stopped by"]);
-    check(&bed, &["restart", "web"], 0, &["t/web is up, pid"]);
-    check(&bed, &["stop", "web"], 0, &[]);
+    check(
+        &bed,
+        &["restart", "web"],
+        1,
+        &["cannot restart t/web: it is stopped", "hint: woodward start t/web"],
+    );
     check(&bed, &["start", "web"], 0, &["web  starting ", "up after", "t/web is up, pid"]);
     assert_ne!(bed.pid("t/web"), pid);
 

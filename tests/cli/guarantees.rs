@@ -74,7 +74,7 @@ fn start_and_restart_fail_when_a_dependency_is_stopped() {
     check(&bed, &["stop", "web"], 0, &[]);
     check(&bed, &["start", "web"], 1, &blocked);
     check(&bed, &["restart", "web"], 1, &blocked);
-    check(&bed, &["restart", "db"], 0, &["t/db is up"]);
+    check(&bed, &["start", "db"], 0, &["t/db is up"]);
     bed.wait_until_up();
     bed.stop();
 }

@@ -73,13 +73,14 @@ fn a_child_that_is_stopped_before_it_is_ready_is_not_done() {
 }
 
 #[test]
-fn restart_works_on_a_stopped_or_held_service() {
+fn restart_works_on_a_held_service_but_not_on_a_stopped_one() {
     let rows = rows_after(
         "supervisor t\n worker t/a",
         "boot => open t, start a, ready t, reply ok
          a: stop => ask a 5000
          a exit 0 => reply ok
-         a: restart => start a, reply ok
+         a: restart => reply Held
+         a: start => start a, reply ok
          t: hold => reply ok
          a: restart => restart a 0, ask a 5000
          a exit 0 => start a, reply ok
