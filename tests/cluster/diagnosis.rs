@@ -139,7 +139,7 @@ fn sheet(bed: &Bed) -> Value {
 #[test]
 fn each_line_of_the_table_is_made_by_a_test() {
     let page = fs::read_to_string(repository("docs/guides/failover.md")).expect("the page is there");
-    let table = page.split("## At three in the morning").nth(1).expect("the table").split("\n## ").next();
+    let table = page.split("## Troubleshooting").nth(1).expect("the table").split("\n## ").next();
     let rows = table.unwrap_or_default().lines().filter(|line| line.starts_with("| `"));
     let output: BTreeSet<&str> = rows.filter_map(|row| row.split('`').nth(1)).collect();
     assert_eq!(output, LINES.into_iter().collect());

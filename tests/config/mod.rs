@@ -5,6 +5,7 @@ mod empty_variables;
 mod hints;
 mod import;
 mod limits;
+mod manual;
 mod moving_in;
 mod settings;
 mod simulate;

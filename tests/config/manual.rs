@@ -1,0 +1,65 @@
+//! The manual agrees with the program: the reference names every key, and the example trees are valid.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use serde_json::Value;
+
+use crate::support::bed::{Bed, repository};
+
+/// The pages that show complete trees which `woodward run` accepts.
+const PAGES_WITH_TREES: [&str; 6] = [
+    "README.md",
+    "docs/concepts/supervision.md",
+    "docs/guides/control-systems.md",
+    "docs/guides/deploying.md",
+    "docs/guides/failover.md",
+    "docs/guides/health-checks.md",
+];
+
+fn read(path: &str) -> String {
+    fs::read_to_string(repository(path)).unwrap_or_else(|error| panic!("cannot read {path}: {error}"))
+}
+
+/// Returns the name of every property in a JSON Schema, at any depth.
+fn property_names(schema: &Value) -> BTreeSet<&str> {
+    match schema {
+        Value::Object(fields) => {
+            let own = fields.get("properties").and_then(Value::as_object).into_iter().flatten();
+            own.map(|(name, _)| name.as_str()).chain(fields.values().flat_map(property_names)).collect()
+        }
+        Value::Array(items) => items.iter().flat_map(property_names).collect(),
+        _ => BTreeSet::new(),
+    }
+}
+
+#[test]
+fn the_reference_names_every_key_of_a_tree_file() {
+    let schema: Value = serde_json::from_str(&read("supervisors/schema.json")).expect("the schema is JSON");
+    let keys = property_names(&schema);
+    assert!(keys.contains("strategy") && keys.contains("misses"), "no keys were found in the schema");
+
+    // Only code counts, because many keys are also ordinary words.
+    let page = read("docs/reference/tree-files.md");
+    let code = page.split('`').skip(1).step_by(2);
+    let named: BTreeSet<&str> =
+        code.flat_map(|code| code.split(|c: char| !c.is_ascii_alphanumeric() && c != '_')).collect();
+    let missing: Vec<_> = keys.difference(&named).collect();
+    assert!(missing.is_empty(), "docs/reference/tree-files.md does not name these keys: {missing:?}");
+}
+
+#[test]
+fn the_example_trees_pass_check() {
+    let bed = Bed::new();
+    for page in PAGES_WITH_TREES {
+        let text = read(page);
+        let blocks = text.split("```toml\n").skip(1).filter_map(|rest| rest.split("```").next());
+        let trees: Vec<&str> = blocks.filter(|block| block.starts_with("id ")).collect();
+        assert!(!trees.is_empty(), "{page} shows no complete tree");
+        for tree in trees {
+            let file = bed.write("example.toml", tree);
+            let output = bed.command().arg("check").arg(file).output().expect("woodward starts");
+            assert!(output.status.success(), "{page}:\n{tree}\n{}", String::from_utf8_lossy(&output.stderr));
+        }
+    }
+}
