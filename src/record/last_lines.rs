@@ -77,15 +77,22 @@ fn final_lines(source: &Source, generation: u64) -> Vec<Line> {
 pub(super) struct LineTimes(HashMap<String, Vec<(u64, u64, u64)>>);
 
 impl LineTimes {
-    /// The segment keeps a few kilobytes, which is rarely more than this many lines.
-    const LINES: usize = 256;
+    /// The number of bytes that the segment keeps.
+    const BYTES: usize = 4 << 10;
 
     /// Adds the last lines of a pipe.
     pub(super) fn add(&mut self, pipe: &str, source: &Source) {
-        let lines = source.last(Self::LINES, 0);
-        if !lines.is_empty() {
-            let times = lines.iter().map(|(_, line)| (line.seq, line.at, line.generation));
-            self.0.insert(pipe.to_owned(), times.collect());
+        let (mut times, mut bytes) = (Vec::new(), 0);
+        for (_, line) in source.last(Self::BYTES, 0).iter().rev() {
+            if bytes > Self::BYTES {
+                break;
+            }
+            bytes += line.text.len() + 1;
+            times.push((line.seq, line.at, line.generation));
+        }
+        if !times.is_empty() {
+            times.reverse();
+            self.0.insert(pipe.to_owned(), times);
         }
     }
 

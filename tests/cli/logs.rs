@@ -122,12 +122,12 @@ fn a_search_warns_about_output_that_is_no_longer_stored() {
 
 #[test]
 fn lines_keep_their_times_across_an_upgrade_and_get_no_wrong_time_after_a_crash() {
-    let bed = up("echo early; sleep 0.1; echo done", "");
-    let before = bed.ask(&["logs", "--json"]);
+    let bed = up("echo early; sleep 0.1; seq 500; echo done", "");
+    let before = bed.ask(&["logs", "--json", "-n", "502"]);
     bed.ask(&["upgrade"]);
-    assert_eq!(bed.ask(&["logs", "--json"]), before);
+    assert_eq!(bed.ask(&["logs", "--json", "-n", "502"]), before);
     kill_the_daemon(&bed);
-    assert_eq!(bed.ask(&["logs", "a"]), "--:--:-- early\n--:--:-- done\n");
+    assert_eq!(bed.ask(&["logs", "-n", "2", "a"]), "--:--:-- 500\n--:--:-- done\n");
     bed.stop();
 }
 

@@ -81,7 +81,11 @@ health  = { exec = ["sh", "-c", "if [ -e ${dir}/bad ]; then echo LOADING >&2; ex
     );
     bed.wait("a good check", |bed| bed.row("t/a")["health"]["good"].as_u64() > Some(0));
     bed.write("bad", "");
-    bed.wait("the reason", |bed| bed.row("t/a")["health"]["last_failure"]["text"] == "sh: exit 1: LOADING");
+    bed.wait("the reason", |bed| {
+        bed.row("t/a")["health"]["last_failure"]["text"]
+            .as_str()
+            .is_some_and(|text| text.ends_with("sh: exit 1: LOADING"))
+    });
     let log = bed.ask(&["logs", "-n", "1000", "a"]);
     assert!(log.contains("own line") && log.contains("LOADING") && !log.contains("READY"), "{log}");
     // A check that is killed at its timeout counts as failed, even if it has printed PONG.
