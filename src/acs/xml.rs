@@ -10,7 +10,7 @@ use roxmltree::{Document, Error, Node, ParsingOptions};
 use super::text;
 use crate::diagnostic::Report;
 use crate::diagnostic::source::{FileId, Source, Span};
-use crate::input::limits::{EXPANDED_SIZE, Exceeded, NESTING, NODES};
+use crate::input::limits::{EXPANDED_SIZE, Exceeded, NESTING, XML_NODES};
 
 /// Takes a file in. `None`: its bytes are no text; that is in the report.
 pub(super) fn open(report: &mut Report, name: &str, bytes: &[u8]) -> Option<FileId> {
@@ -33,7 +33,7 @@ pub(super) fn parse<'a>(report: &mut Report, file: FileId, text: &'a str) -> Opt
         report.error(span(file, 0, 1), exceeded);
         return None;
     }
-    let nodes_limit = u32::try_from(NODES.max).unwrap_or(u32::MAX);
+    let nodes_limit = u32::try_from(XML_NODES.max).unwrap_or(u32::MAX);
     let options = ParsingOptions { allow_dtd: true, nodes_limit, ..ParsingOptions::default() };
     match Document::parse_with_options(text, options) {
         Ok(document) => Some(document),
@@ -90,7 +90,7 @@ fn damaged(report: &mut Report, file: FileId, text: &str, error: &Error) {
         report.error(span(file, end.saturating_sub(1), end), message.to_owned());
     };
     match error {
-        Error::NodesLimitReached => at_end(report, &Exceeded(NODES).to_string()),
+        Error::NodesLimitReached => at_end(report, &Exceeded(XML_NODES).to_string()),
         Error::NoRootNode => at_end(report, "the file has no element"),
         Error::UnclosedRootNode => at_end(report, "the file ends inside an element"),
         Error::UnexpectedEndOfStream => at_end(report, "the file ends in the middle of something"),

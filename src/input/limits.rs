@@ -50,8 +50,10 @@ mod full {
     pub(crate) const RECORDING_SIZE: Limit = Limit::bytes("recording size", 256 * MIB);
     /// Files and directories in an ACS configuration database.
     pub(crate) const CDB_ENTRIES: Limit = Limit::count("CDB entries", 200_000);
-    /// Nodes in one XML or YAML file.
-    pub(crate) const NODES: Limit = Limit::count("document nodes", 1_000_000);
+    /// Nodes in one XML file.
+    pub(crate) const XML_NODES: Limit = Limit::count("XML nodes", 1_000_000);
+    /// Keys, values, lists and mappings in one Compose file, after its aliases are expanded.
+    pub(crate) const YAML_NODES: Limit = Limit::count("YAML nodes", 500_000);
     /// Mappings and lists inside each other in a Compose file.
     pub(crate) const YAML_NESTING: Limit = Limit::count("YAML nesting", 64);
     /// The path and query of a request. The `http` crate enforces this limit.
@@ -134,7 +136,8 @@ mod tests {
             SMALL_REQUEST,
             RECORDING_SIZE,
             CDB_ENTRIES,
-            NODES,
+            XML_NODES,
+            YAML_NODES,
             YAML_NESTING,
             REQUEST_URL,
             REQUEST_HEADERS,

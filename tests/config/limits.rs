@@ -110,6 +110,8 @@ fn many_copies_of_a_large_value_are_refused() {
     refuses_text("check", &format!("id = \"t\"\n{pool}description = \"{large}\"\n"), "expanded size");
     let shared = format!("id = \"t\"\nenvironment.LARGE = \"{large}\"\n{pool}environment.N = \"${{n}}\"\n");
     refuses_text("check", &shared, "expanded size");
+    let aliases = format!("x-a: &a {large}\nx-b: [{}]\n", "*a,".repeat(9000));
+    refuses_text("import compose", &aliases, "total file size");
     let entity = format!("<!DOCTYPE a [<!ENTITY e \"{large}\">]><a>{}</a>", "&e;".repeat(9000));
     refuses_record(&entity, "expanded size");
 
@@ -141,6 +143,7 @@ fn deep_nesting_is_refused() {
     );
     refuses_text("import compose", "services:\n  a: {image: a, extends: a}\n", "nesting");
     refuses_text("import compose", &lines(70, |n| format!("{}a:", " ".repeat(n))), "YAML nesting");
+    refuses_text("import compose", &format!("a: {}", nest("[", "]")), "YAML nesting");
     refuses_record(&nest("<a>", "</a>"), "nesting");
 
     let bed = Bed::new();

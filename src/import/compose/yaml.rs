@@ -4,9 +4,8 @@ use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_saphyr::Spanned;
-use serde_saphyr::budget::BudgetBreach;
 
-use crate::input::limits::{Exceeded, NODES, TOTAL_FILE_SIZE, YAML_NESTING};
+use crate::input::limits::{Exceeded, TOTAL_FILE_SIZE, YAML_NESTING, YAML_NODES};
 
 /// A value and its line.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -36,24 +35,30 @@ pub fn read(text: &str) -> Result<Node, String> {
     // The parser's own limits on aliases and merge keys would refuse a large file whose services share one anchor.
     let options = serde_saphyr::options! {
         budget: serde_saphyr::budget! {
-            max_nodes: NODES.max,
-            max_events: 4 * NODES.max,
-            max_aliases: NODES.max,
-            max_anchors: NODES.max,
-            max_merge_keys: NODES.max,
+            max_nodes: YAML_NODES.max,
+            max_events: 4 * YAML_NODES.max,
+            max_aliases: YAML_NODES.max,
+            max_anchors: YAML_NODES.max,
+            max_merge_keys: YAML_NODES.max,
             enforce_alias_anchor_ratio: false,
             max_depth: YAML_NESTING.max,
             max_total_scalar_bytes: TOTAL_FILE_SIZE.max,
         },
     };
     serde_saphyr::from_str_with_options(text, options).map_err(|error| {
-        let limit = match error.without_snippet() {
-            serde_saphyr::Error::Budget { breach: BudgetBreach::Depth { .. }, .. } => YAML_NESTING,
-            serde_saphyr::Error::Budget { breach: BudgetBreach::Nodes { .. }, .. } => NODES,
-            serde_saphyr::Error::Budget { breach: BudgetBreach::ScalarBytes { .. }, .. } => TOTAL_FILE_SIZE,
-            _ => return error.to_string().trim_start_matches("error: ").to_owned(),
-        };
-        Exceeded(limit).into()
+        // Inside an alias, the parser reports its limits only as text.
+        let limits = [
+            ("budget breached: Depth", YAML_NESTING),
+            ("recursion limit exceeded", YAML_NESTING),
+            ("budget breached: Nodes", YAML_NODES),
+            ("alias replay limit exceeded", YAML_NODES),
+            ("budget breached: ScalarBytes", TOTAL_FILE_SIZE),
+        ];
+        let (text, bare) = (error.to_string(), error.without_snippet().to_string());
+        match limits.iter().find(|(message, _)| bare.contains(message)) {
+            Some((_, limit)) => Exceeded(*limit).into(),
+            None => text.trim_start_matches("error: ").to_owned(),
+        }
     })
 }
 
