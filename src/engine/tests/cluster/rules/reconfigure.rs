@@ -88,7 +88,8 @@ fn a_longer_hold_is_not_used_until_it_is_published() {
     world.run(4000);
     assert_eq!(world.runs("db"), Some("h2"));
     world.node("h1").cut = false;
-    world.run(10_000);
+    // A read that was lost in the partition is repeated after the new, longer timeout.
+    world.run(60_000);
     assert_eq!(published(&world), Timing::CALM, "the next term begins with it");
 }
 
