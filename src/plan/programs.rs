@@ -102,6 +102,8 @@ pub(crate) fn search_with(
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
     use super::*;
 
     #[test]

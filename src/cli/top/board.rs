@@ -311,7 +311,7 @@ mod tests {
     #[test]
     fn trees_of_a_daemon_that_hangs_stay_beside_those_of_others() {
         let mut board = board();
-        let other = Child { row: blank("other/a"), cpu: None, memory: None };
+        let other = Child { row: blank("other/a"), verdict: Verdict::unknown(), cpu: None, memory: None };
         board.look(vec![other.clone()], Some("silent".to_owned()));
         assert_eq!(paths(&board), ["other/a", "t", "t/g", "t/g/a", "t/b"]);
         board.look(vec![other], None);

@@ -320,7 +320,7 @@ mod tests {
             nix::unistd::setfsuid(nix::unistd::Uid::from_raw(65534));
             let mut search_path = SearchPath::default();
             let at = search_path.directory("units");
-            files(&mut search_path, at, &path, "").map(|()| search_path.load("a.service").is_some())
+            files(&mut search_path, at, &path, "", &mut 0).map(|()| search_path.load("a.service").is_some())
         });
         let read = read.join().unwrap();
         mode(&closed, 0o700);
