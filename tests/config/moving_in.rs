@@ -171,7 +171,11 @@ fn a_compose_file_becomes_a_tree_that_runs() {
     bed.wait("the container of tool", |bed| bed.read("bin/asked").contains("--name=shop-tool-1"));
     let asked = bed.read("bin/asked");
     let tool = asked.lines().find(|line| line.contains("--name=shop-tool-1")).unwrap_or_default();
-    assert!(tool.contains("--network=host --volume=/app/modules tool") && !tool.contains("9000"), "{tool}");
+    assert!(
+        tool.contains("--network=host --volume=woodward_shop-tool-1_app-modules_fbb9f41d:/app/modules tool")
+            && !tool.contains("9000"),
+        "{tool}"
+    );
     bed.ask(&["stop", "web"]);
     bed.stop();
 }

@@ -111,6 +111,9 @@ impl Container {
                 }
             }
         };
+        if answer.trim().is_empty() {
+            return Ok(BTreeSet::new());
+        }
         let volumes: Option<BTreeMap<String, serde_json::Value>> = serde_json::from_str(&answer)
             .map_err(|error| format!("cannot read the volumes of the image {image}: {error}"))?;
         Ok(volumes.unwrap_or_default().keys().map(|path| normalize(path)).collect())
@@ -152,12 +155,18 @@ struct Run {
 struct RunOption {
     name: String,
     value: Option<String>,
+    /// The value was given as the next argument, and is passed on that way.
+    is_separate: bool,
 }
 
 impl RunOption {
     fn new(name: &str, value: Option<&str>) -> RunOption {
         let name = if name == "-v" { "--volume" } else { name };
-        RunOption { name: name.to_owned(), value: value.map(str::to_owned) }
+        RunOption { name: name.to_owned(), value: value.map(str::to_owned), is_separate: false }
+    }
+
+    fn separate(name: &str, value: Option<&str>) -> RunOption {
+        RunOption { is_separate: true, ..RunOption::new(name, value) }
     }
 
     fn argument(&self) -> String {
@@ -176,7 +185,7 @@ impl Run {
                 options.push(match argument.split_once('=') {
                     Some((name, value)) => RunOption::new(name, Some(value)),
                     None if SWITCHES.contains(&argument) => RunOption::new(argument, None),
-                    None => RunOption::new(argument, arguments.next()),
+                    None => RunOption::separate(argument, arguments.next()),
                 });
                 continue;
             }
@@ -188,8 +197,10 @@ impl Run {
                     options.push(RunOption::new(&name, None));
                     continue;
                 }
-                let attached = (!attached.is_empty()).then(|| attached.strip_prefix('=').unwrap_or(attached));
-                options.push(RunOption::new(&name, attached.or_else(|| arguments.next())));
+                options.push(match attached {
+                    "" => RunOption::separate(&name, arguments.next()),
+                    _ => RunOption::new(&name, Some(attached.strip_prefix('=').unwrap_or(attached))),
+                });
                 break;
             }
         }
@@ -198,8 +209,7 @@ impl Run {
 
     fn arguments(&self) -> Vec<String> {
         let options = self.options.iter().flat_map(|option| match &option.value {
-            // `-e=` would be read as the value "=".
-            Some(value) if value.is_empty() => vec![option.name.clone(), String::new()],
+            Some(value) if option.is_separate => vec![option.name.clone(), value.clone()],
             _ => vec![option.argument()],
         });
         options.chain(self.rest.iter().cloned()).collect()
@@ -217,7 +227,7 @@ impl Run {
     /// Names the anonymous volumes among the options, and returns the mount points of all options.
     fn name_anonymous_volumes(&mut self, container: &str) -> BTreeSet<String> {
         let mut mounted = BTreeSet::new();
-        for RunOption { name, value } in &mut self.options {
+        for RunOption { name, value, .. } in &mut self.options {
             let Some(value) = value else { continue };
             match name.as_str() {
                 "--tmpfs" => drop(mounted.insert(normalize(value.split(':').next().unwrap_or_default()))),
@@ -295,8 +305,8 @@ mod tests {
         assert_eq!(Vec::from_iter(run.name_anonymous_volumes("db")), ["/a", "/b", "/c", "/d", "/e"]);
         let [a, d] = ["/a", "/d"].map(|path| volume_name("db", path));
         let expected = format!(
-            "--init -e=A=1 -i -t --volume={a}:/a/ --volume=/host:/b:ro --tmpfs=/c:size=1m \
-             --mount=type=volume,dst=/d,source={d} --mount=type=bind,src=/host,dst=/e image tool -v /f"
+            "--init -e A=1 -i -t --volume {a}:/a/ --volume=/host:/b:ro --tmpfs /c:size=1m \
+             --mount type=volume,dst=/d,source={d} --mount=type=bind,src=/host,dst=/e image tool -v /f"
         );
         assert_eq!(run.arguments().join(" "), expected);
     }
