@@ -40,5 +40,8 @@ pub mod store;
 pub mod tree;
 #[cfg(feature = "full")]
 pub mod units;
+#[cfg(test)]
+#[path = "../tests/support/wait.rs"]
+mod wait;
 #[cfg(feature = "full")]
 pub mod web;

@@ -201,7 +201,9 @@ fn names(line: &str, path: &str) -> bool {
 fn nothing_is_left_to_be_done() {
     let marks = ["TODO", "FIXME", "XXX", "todo!(", "unimplemented!(", "dbg!(", "allow(dead_code"];
     check(|s| {
-        let lines = s.text.lines().enumerate();
+        // Code that only the full build uses is not dead.
+        let lines =
+            s.text.lines().enumerate().filter(|(_, line)| !line.contains("cfg_attr(not(feature = \"full\")"));
         lines
             .filter_map(|(n, line)| {
                 Some((n + 1, format!("{} is left", marks.iter().find(|m| line.contains(**m))?)))

@@ -15,9 +15,6 @@ use super::mail::{Mail, Settings};
 use crate::os::{Os, library};
 use crate::plan::failover::Agent;
 
-/// Nothing that works takes longer, on a busy machine either.
-const TIMEOUT: Duration = Duration::from_secs(60);
-
 struct Bed {
     os: Os,
     dir: tempfile::TempDir,
@@ -45,7 +42,7 @@ impl Bed {
         Agent {
             command: vec![self.program(name, text)],
             options_file: None,
-            within: TIMEOUT,
+            within: crate::wait::timeout(),
             nodes: Vec::new(),
             level: None,
             reboot: false,
@@ -71,7 +68,7 @@ impl Bed {
             }
             self.read(name)
         };
-        timeout(TIMEOUT, tried).await.unwrap_or_else(|_| panic!("{name} was never written"))
+        timeout(crate::wait::timeout(), tried).await.unwrap_or_else(|_| panic!("{name} was never written"))
     }
 }
 
@@ -153,7 +150,7 @@ async fn an_agent_that_hangs_lies_or_is_not_there_has_failed_and_tells_no_secret
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        assert!(timeout(TIMEOUT, gone).await.is_ok(), "{pid} is left behind");
+        assert!(timeout(crate::wait::timeout(), gone).await.is_ok(), "{pid} is left behind");
     }
 }
 
@@ -231,11 +228,14 @@ async fn a_move_is_mailed_and_posted() {
     assert!(text.contains("\nWhy:  it gave up: 3 restarts in 5s\n"), "{text}");
     assert_eq!(bed.read("args"), "-t -i\n");
     let (mut stream, _) =
-        timeout(TIMEOUT, listener.accept()).await.expect("somebody posts").expect("accepted");
+        timeout(crate::wait::timeout(), listener.accept()).await.expect("somebody posts").expect("accepted");
     let mut posted = String::new();
     while !posted.contains("\"why\":\"it gave up: 3 restarts in 5s\"") || !posted.trim_end().ends_with('}') {
         let mut piece = [0; 4096];
-        let read = timeout(TIMEOUT, stream.read(&mut piece)).await.expect("more of it").expect("read");
+        let read = timeout(crate::wait::timeout(), stream.read(&mut piece))
+            .await
+            .expect("more of it")
+            .expect("read");
         posted += &String::from_utf8_lossy(&piece[..read]);
     }
     assert!(posted.starts_with("POST /moves?room=ops HTTP/1.1\r\n"), "{posted}");
@@ -270,7 +270,7 @@ async fn what_goes_on_and_on_is_said_once() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(TIMEOUT, tried).await.expect("the last one comes");
+    timeout(crate::wait::timeout(), tried).await.expect("the last one comes");
     let subjects = bed.read("mails");
     assert_eq!(subjects.lines().count(), 2, "{subjects}");
     assert!(subjects.starts_with("Subject: [woodward site] h1 cannot be fenced\n"), "{subjects}");
@@ -293,7 +293,7 @@ async fn each_long_absence_of_the_store_is_told_and_its_end_too() {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        timeout(TIMEOUT, tried).await.unwrap_or_else(|_| panic!("not told: {words}, {times}"));
+        timeout(crate::wait::timeout(), tried).await.unwrap_or_else(|_| panic!("not told: {words}, {times}"));
     };
     let (away, back) = ("h2 does not reach its store", "h2 reaches its store again");
     mail.tell(&Fact::StoreAway { left: 900 });

@@ -6,8 +6,6 @@ use std::time::Duration;
 
 use super::*;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
-
 async fn start(tree: Supervisor) -> Running {
     Builder::new(tree).start().await.unwrap()
 }
@@ -23,7 +21,7 @@ async fn wait(running: &Running, what: &str, condition: impl Fn(&Running) -> boo
             statuses.next().await;
         }
     };
-    if tokio::time::timeout(TIMEOUT, seen).await.is_err() {
+    if tokio::time::timeout(crate::wait::timeout(), seen).await.is_err() {
         panic!("waited in vain for {what}: {:?}", running.handle().view());
     }
 }
@@ -130,7 +128,9 @@ async fn a_task_says_itself_when_it_is_ready_and_what_it_does() {
             Ok(())
         }
     });
-    let tree = Supervisor::new("t").child(slow.notifies(TIMEOUT)).child(patient("next").after(["slow"]));
+    let tree = Supervisor::new("t")
+        .child(slow.notifies(crate::wait::timeout()))
+        .child(patient("next").after(["slow"]));
     let running = start(tree).await;
     wait(&running, "its words", |running| {
         row(running, "t/slow").status_text.as_deref() == Some("warming up")
@@ -146,7 +146,7 @@ async fn a_task_says_itself_when_it_is_ready_and_what_it_does() {
 #[tokio::test]
 async fn a_tree_ends_by_itself_when_it_gives_up_or_its_significant_child_is_done() {
     let bad = Task::new("bad", |_| async { Err("always".into()) });
-    let mut running = start(Supervisor::new("t").intensity(2, TIMEOUT).child(bad)).await;
+    let mut running = start(Supervisor::new("t").intensity(2, crate::wait::timeout()).child(bad)).await;
     assert_eq!(running.ended().await, Ok(TreeEnd::GaveUp));
     let done = Task::new("done", |_| async { Ok(()) }).restart(Restart::Transient).significant();
     let tree =
@@ -182,7 +182,7 @@ async fn a_tree_that_has_been_stopped_has_nothing_open_in_the_program() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    if tokio::time::timeout(TIMEOUT, closed).await.is_err() {
+    if tokio::time::timeout(crate::wait::timeout(), closed).await.is_err() {
         panic!("still open: {:?}", opened());
     }
 }
@@ -246,10 +246,11 @@ async fn a_task_that_is_silent_or_fails_its_checks_is_restarted() {
             let tries = slow.fetch_add(1, Ordering::SeqCst);
             async move { if tries < 3 { Err("not yet") } else { Ok(()) } }
         }),
-        TIMEOUT,
+        crate::wait::timeout(),
     );
     let silent = silent.watchdog(short).shutdown(Shutdown::Time(short));
-    let tree = Supervisor::new("t").intensity(1000, TIMEOUT).child(silent).child(sick).child(late);
+    let tree =
+        Supervisor::new("t").intensity(1000, crate::wait::timeout()).child(silent).child(sick).child(late);
     let running = start(tree).await;
     // What a status shows, the facts tell already.
     for (path, why) in [("t/silent", "WATCHDOG=1"), ("t/sick", "no light")] {
@@ -357,7 +358,7 @@ async fn a_service_has_a_sandbox_here_too() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    assert!(tokio::time::timeout(TIMEOUT, named).await.is_ok(), "{}", status());
+    assert!(tokio::time::timeout(crate::wait::timeout(), named).await.is_ok(), "{}", status());
     assert!(status().contains("NoNewPrivs:\t1\n"), "{}", status());
     running.stop().await.unwrap();
 }

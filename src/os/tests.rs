@@ -8,9 +8,6 @@ use tokio::sync::mpsc;
 
 use super::*;
 
-/// Nothing that works takes longer, on a busy machine either.
-const TIMEOUT: Duration = Duration::from_secs(60);
-
 /// A client with a keeper of its own, and the place where it is at home.
 struct Bed {
     os: Os,
@@ -51,7 +48,7 @@ struct Events(mpsc::UnboundedReceiver<ProcessEvent>);
 
 impl Events {
     async fn next(&mut self) -> ProcessEvent {
-        let next = tokio::time::timeout(TIMEOUT, self.0.recv()).await;
+        let next = tokio::time::timeout(crate::wait::timeout(), self.0.recv()).await;
         next.expect("an event in time").expect("a sink")
     }
 
@@ -161,7 +158,7 @@ async fn said(reader: &OwnedFd, lines: usize) -> String {
             seen += &text(reader);
         }
     };
-    tokio::time::timeout(TIMEOUT, said).await.expect("it is said in time");
+    tokio::time::timeout(crate::wait::timeout(), said).await.expect("it is said in time");
     seen
 }
 
@@ -350,7 +347,7 @@ async fn who_is_left_alone_lives_on_under_later_daemons_and_the_group_goes_with_
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(TIMEOUT, gone).await.expect("the group is removed in time");
+    tokio::time::timeout(crate::wait::timeout(), gone).await.expect("the group is removed in time");
     drop(next);
 }
 
@@ -430,7 +427,7 @@ async fn until(condition: impl Fn() -> bool) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(TIMEOUT, holds).await.expect("it holds in time");
+    tokio::time::timeout(crate::wait::timeout(), holds).await.expect("it holds in time");
 }
 
 #[tokio::test]
@@ -606,7 +603,7 @@ async fn helpers_share_the_generation_and_what_they_leave_can_be_cleared() {
             let _ = done.send(());
         }),
     );
-    let cleared = tokio::time::timeout(TIMEOUT, cleared).await;
+    let cleared = tokio::time::timeout(crate::wait::timeout(), cleared).await;
     cleared.expect("in time").expect("called");
     // The next generation starts where nothing is left.
     let mut events = bed.launch(program("t/a", &["true"]), 2);
@@ -644,7 +641,7 @@ async fn a_notice_counts_only_from_a_process_of_the_service() {
         socket.send_to(text.as_bytes(), &file).expect("sent");
     };
     send("READY=1");
-    let sender = tokio::time::timeout(TIMEOUT, unauthorized.recv()).await;
+    let sender = tokio::time::timeout(crate::wait::timeout(), unauthorized.recv()).await;
     assert_eq!(sender.expect("in time").map(|s| s.pid), Some(std::process::id() as i32));
     assert_eq!(server.unauthorized(), 1);
     assert!(notices.try_recv().is_err());
@@ -656,7 +653,8 @@ async fn a_notice_counts_only_from_a_process_of_the_service() {
     );
     let mut events = bed.launch(program("t/a", &["python3", "-c", &script]), 1);
     events.started().await;
-    let mut next = async || tokio::time::timeout(TIMEOUT, notices.recv()).await.expect("in time");
+    let mut next =
+        async || tokio::time::timeout(crate::wait::timeout(), notices.recv()).await.expect("in time");
     assert_eq!(next().await, Some(notify::Notice::Status("well".to_owned())));
     assert_eq!(next().await, Some(notify::Notice::Ready));
     bed.os.kill("t/a", 1);
@@ -745,7 +743,7 @@ async fn without_control_groups_a_notice_counts_that_comes_before_the_start_is_k
     bed.os.client.hear.get().expect("a server")();
     assert!(notices.try_recv().is_err(), "nobody knows whose it is");
     events.started().await;
-    let notice = tokio::time::timeout(TIMEOUT, notices.recv()).await;
+    let notice = tokio::time::timeout(crate::wait::timeout(), notices.recv()).await;
     assert_eq!(notice.expect("in time"), Some(notify::Notice::Ready));
     bed.os.kill("t/a", 1);
     events.emptied().await;

@@ -13,9 +13,6 @@ use tempfile::TempDir;
 use super::*;
 use crate::plan::RateLimit;
 
-/// Nothing that works takes longer, on a busy machine either.
-const PATIENCE: Duration = Duration::from_secs(60);
-
 /// A worker about which nothing is special.
 pub(super) fn worker(output: Output) -> WorkerPlan {
     WorkerPlan { path: "t/a".to_owned(), command: vec!["true".to_owned()], output, ..WorkerPlan::default() }
@@ -84,7 +81,7 @@ impl Bed {
 
 /// As [`Record::settled`], without its patience: that may end on a busy machine.
 async fn settled(record: &Record) {
-    let settled = tokio::time::timeout(PATIENCE, record.0.logger.settled()).await;
+    let settled = tokio::time::timeout(crate::wait::timeout(), record.0.logger.settled()).await;
     assert!(settled.is_ok(), "the logger has nothing to say any more");
 }
 
@@ -93,7 +90,7 @@ async fn closed(record: &Record) {
     record.keep();
     settled(record).await;
     assert!(
-        tokio::time::timeout(PATIENCE, record.0.sinks.flushed()).await.is_ok(),
+        tokio::time::timeout(crate::wait::timeout(), record.0.sinks.flushed()).await.is_ok(),
         "all is where it belongs"
     );
 }
@@ -105,7 +102,7 @@ async fn until(what: &str, mut holds: impl FnMut() -> bool) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    assert!(tokio::time::timeout(PATIENCE, wait).await.is_ok(), "{what}");
+    assert!(tokio::time::timeout(crate::wait::timeout(), wait).await.is_ok(), "{what}");
 }
 
 fn line(generation: u64, text: &str) -> (u64, String) {

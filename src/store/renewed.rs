@@ -188,9 +188,6 @@ mod tests {
 
     use super::*;
 
-    /// Nothing that works takes longer, on a busy machine either.
-    const PATIENCE: Duration = Duration::from_secs(60);
-
     /// Two files that belong together: both have the same line, with a full stop.
     fn pair(files: &[PathBuf]) -> Result<String, String> {
         let texts: Result<Vec<String>, _> = files.iter().map(fs::read_to_string).collect();
@@ -203,7 +200,7 @@ mod tests {
 
     async fn becomes(renewed: &Arc<Renewed<String>>, text: &str) {
         let read = async { while *renewed.fresh().await != text {} };
-        timeout(PATIENCE, read).await.unwrap_or_else(|_| panic!("{text} is not used"));
+        timeout(crate::wait::timeout(), read).await.unwrap_or_else(|_| panic!("{text} is not used"));
     }
 
     #[tokio::test]
@@ -287,7 +284,10 @@ mod tests {
         let hangs = move || answers.lock().map_err(|_| "poisoned")?.recv().map_err(|_| "gone");
         let renewed = Renewed::after("one".to_owned(), vec![file.path().to_owned()], |_| {}, hangs);
         for _ in 0..3 {
-            assert_eq!(timeout(PATIENCE, renewed.fresh()).await.as_deref().map(String::as_str), Ok("one"));
+            assert_eq!(
+                timeout(crate::wait::timeout(), renewed.fresh()).await.as_deref().map(String::as_str),
+                Ok("one")
+            );
         }
         answer.send("two".to_owned()).expect("it is being read");
         becomes(&renewed, "two").await;

@@ -41,8 +41,9 @@ fn every_verb_and_flag_of_a_release_is_still_taken() {
 fn is_taken(line: &str) -> Result<(), String> {
     let words =
         line.split(' ').map(|word| word.strip_suffix("=…").map_or(word.into(), |flag| format!("{flag}=x")));
-    let output =
-        Command::new(program()).args(words).arg("--help").output().expect("the program can be started");
+    // The `help` command takes no `--help`.
+    let help = (line.rsplit(' ').next() != Some("help")).then_some("--help");
+    let output = Command::new(program()).args(words).args(help).output().expect("the program can be started");
     let text = String::from_utf8_lossy(&output.stderr);
     // `x` is no value for many a flag or argument.
     if output.status.success() || line.ends_with(['…', 'x']) && text.contains("invalid value") {

@@ -3,6 +3,7 @@
 //! A timeout only bounds how long a failing test takes, so it is generous. `WOODWARD_TEST_SCALE` multiplies every timeout: use
 //! 3 on a slow machine, or 0.1 to see a failure sooner.
 #![allow(dead_code, reason = "several test programs include this file, and each uses a part of it")]
+#![allow(clippy::disallowed_methods, reason = "this is the one place where tests read the clock and sleep")]
 
 use std::time::{Duration, Instant};
 

@@ -32,9 +32,6 @@ use crate::runtime::view::View;
 use crate::runtime::view::{Kind, Row};
 use crate::runtime::{Closed, InstanceError, ServiceAction, ServiceActionError, Who};
 
-/// Nothing that works takes longer.
-const TIMEOUT: Duration = Duration::from_secs(60);
-
 /// A daemon without processes. Each request makes one fact of it and gets `reply`.
 #[derive(Clone)]
 struct Fake {
@@ -260,7 +257,7 @@ fn host(dirs: &[&Path]) -> Host {
 /// One request as curl would send it; head and body of the answer.
 fn http(socket: &Path, request: &str) -> (String, String) {
     let mut stream = UnixStream::connect(socket).unwrap();
-    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    stream.set_read_timeout(Some(crate::wait::timeout())).unwrap();
     write!(stream, "{request} HTTP/1.1\r\nHost: w\r\nConnection: close\r\n\r\n").unwrap();
     let mut text = String::new();
     stream.read_to_string(&mut text).unwrap();
@@ -439,7 +436,7 @@ fn a_follower_gets_what_is_and_what_comes_once() {
     let sender = fake.lines.clone();
     let served = served(fake);
     let mut stream = UnixStream::connect(&served.socket).unwrap();
-    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    stream.set_read_timeout(Some(crate::wait::timeout())).unwrap();
     write!(stream, "GET /v1/logs?n=3&follow=true HTTP/1.1\r\nHost: w\r\n\r\n").unwrap();
     let mut reader = BufReader::new(stream);
     let mut seen = Vec::new();
@@ -465,7 +462,7 @@ fn a_follower_that_is_too_slow_is_told_how_much_it_missed() {
     let sender = fake.lines.clone();
     let served = served(fake);
     let mut stream = UnixStream::connect(&served.socket).unwrap();
-    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    stream.set_read_timeout(Some(crate::wait::timeout())).unwrap();
     write!(stream, "GET /v1/logs?follow=true HTTP/1.1\r\nHost: w\r\n\r\n").unwrap();
     let mut reader = BufReader::new(stream);
     let mut text = String::new();
@@ -509,7 +506,7 @@ fn a_follower_that_goes_away_leaves_nothing_behind() {
 
 /// Waits until `condition` holds, with a bound.
 fn wait_for(condition: impl Fn() -> bool) {
-    let end = crate::os::clock::now() + TIMEOUT;
+    let end = crate::os::clock::now() + crate::wait::timeout();
     while !condition() {
         assert!(crate::os::clock::now() < end, "waited in vain");
         Client::pause(Duration::from_millis(5));

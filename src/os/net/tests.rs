@@ -13,9 +13,6 @@ use nix::sched::{CloneFlags, unshare};
 use super::message::Kernel;
 use super::*;
 
-/// Long enough for anything that is to happen.
-const LONG: Duration = Duration::from_secs(60);
-
 /// Runs `test` on a thread with a network of its own: `v0` with 10.9.0.1/24 and fd09::1/64, its other end `v1`.
 fn in_a_network(test: impl FnOnce() + Send + 'static) {
     let run = move || {
@@ -104,7 +101,7 @@ fn shown_after(change: impl Fn()) -> String {
         if changed.elapsed() < Duration::from_millis(900) {
             return shown;
         }
-        assert!(begun.elapsed() < LONG, "ip takes a second each time");
+        assert!(begun.elapsed() < crate::wait::timeout(), "ip takes a second each time");
     }
 }
 
@@ -117,7 +114,7 @@ fn address(text: &str) -> Address {
 fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let begun = Instant::now();
     while !condition() {
-        assert!(begun.elapsed() < LONG, "{what} did not come to be");
+        assert!(begun.elapsed() < crate::wait::timeout(), "{what} did not come to be");
         std::thread::sleep(Duration::from_millis(5));
     }
 }
@@ -186,7 +183,7 @@ fn an_address_comes_lasts_is_renewed_and_goes() {
             let put = |life| address::put(&one, life).expect("it is put up");
             let shown = shown_after(|| put(Duration::from_millis(5900)));
             assert!(shown.contains(&name) && shown.contains("valid_lft 5sec"), "{shown}");
-            put(LONG);
+            put(crate::wait::timeout());
             assert!(!ip("addr show dev v0 scope global").contains("tentative"), "{shown}");
             let renewal = address::renewal(&one).expect("it can be renewed");
             let renewed = lasting(&renewal, Duration::from_secs(90));
@@ -195,10 +192,10 @@ fn an_address_comes_lasts_is_renewed_and_goes() {
             let shown = shown_after(|| put(Duration::from_millis(300)));
             assert!(shown.contains("valid_lft 1sec"), "a second at least: {shown}");
             until("the end of its life", || !there());
-            address::put(&one, LONG).expect("it is put up");
+            address::put(&one, crate::wait::timeout()).expect("it is put up");
             Kernel::route().unwrap().ask(&renewal.end).expect("the end is its end");
             assert!(!there());
-            address::put(&one, LONG).expect("it is put up");
+            address::put(&one, crate::wait::timeout()).expect("it is put up");
             address::remove(&one).expect("it is taken down");
             assert!(!there());
             address::remove(&one).expect("once more does no harm");
@@ -222,7 +219,7 @@ fn what_cannot_be_put_up_says_why() {
         ] {
             let one = address(text);
             assert_eq!(address::check(&one).expect_err(text).to_string(), words);
-            assert_eq!(address::put(&one, LONG).expect_err(text).to_string(), words);
+            assert_eq!(address::put(&one, crate::wait::timeout()).expect_err(text).to_string(), words);
             address::remove(&one).expect("what is not ours is left alone");
         }
         assert!(ip("addr").contains("10.9.0.60/24"), "what is not ours is left alone");
@@ -333,9 +330,9 @@ fn nothing_leaves_a_host_that_wakes_up_too_late() {
             writer.thaw();
             assert_eq!(writer.sent(200), 0, "its time was over");
         }
-        renew(&presence.hidden(), LONG).expect("it is opened");
+        renew(&presence.hidden(), crate::wait::timeout()).expect("it is opened");
         assert!(writer.sent(50) > 0);
-        renew(&presence.hidden(), LONG * 2).expect("once more while it is open");
+        renew(&presence.hidden(), crate::wait::timeout() * 2).expect("once more while it is open");
         assert!(writer.sent(50) > 0);
         Kernel::netfilter().unwrap().ask(&presence.hidden()[0].end).expect("it is closed");
         writer.settle();
@@ -355,7 +352,7 @@ fn the_gate_is_for_the_group_and_its_addresses_alone() {
         presence.check().expect("all is free");
         net.raise().expect("the gate is put up");
         presence.admit().expect("it is put behind it");
-        presence.appear(LONG).expect("the addresses are put up");
+        presence.appear(crate::wait::timeout()).expect("the addresses are put up");
         let port = outside.sink.local_addr().expect("it is bound").port();
         let passes = |from: &str| {
             let sent = UdpSocket::bind(from).expect("a port").send_to(b"x", ("10.9.0.2", port));
@@ -376,7 +373,7 @@ fn the_gate_is_for_the_group_and_its_addresses_alone() {
         };
         until("an answer", || to_neighbour("fd09::1"));
         assert!(!to_neighbour("fd09::50"));
-        renew(&presence.hidden(), LONG).expect("it is opened");
+        renew(&presence.hidden(), crate::wait::timeout()).expect("it is opened");
         assert!(passes("10.9.0.50:0"));
         until("an answer", || outside.answered("10.9.0.50") && to_neighbour("fd09::50"));
         presence.vanish().expect("the addresses are taken down");
@@ -396,7 +393,7 @@ fn a_gate_that_somebody_has_flushed_is_put_up_again() {
         presence.admit().expect("it is put behind it");
         run("nft", "flush ruleset");
         assert!(writer.sent(50) > 0, "there is no gate");
-        let refused = renew(&presence.hidden(), LONG).expect_err("there is no gate");
+        let refused = renew(&presence.hidden(), crate::wait::timeout()).expect_err("there is no gate");
         assert_eq!(refused.raw_os_error(), Some(libc::ENOENT));
         net.mend(&[&presence], Duration::from_millis(300)).expect("it is put up again");
         until("the end of its time", || writer.sent(20) == 0);
@@ -413,7 +410,10 @@ fn what_an_earlier_life_has_left_is_cleared() {
         let addresses = [address("10.9.0.50/24 dev v0"), address("fd09::50/64 dev v0")];
         let net = place.net();
         net.raise().expect("the gate is put up");
-        net.presence(&place.group, &addresses, true).unwrap().appear(LONG).expect("the addresses are put up");
+        net.presence(&place.group, &addresses, true)
+            .unwrap()
+            .appear(crate::wait::timeout())
+            .expect("the addresses are put up");
         ip("addr add 10.9.0.51/24 dev v0");
         let strange = address("10.9.0.51/24 dev v0");
         let errors = place.net().clear(&[addresses.as_slice(), &[strange]].concat());
@@ -434,7 +434,7 @@ fn if_one_address_cannot_be_put_up_none_is() {
         let addresses = [address("10.9.0.50/24 dev v0"), address("10.9.0.51/24 dev v9")];
         let presence = place.net().presence(&place.group, &addresses, false).expect("there is one");
         presence.check().expect_err("v9 is missing");
-        presence.appear(LONG).expect_err("v9 is missing");
+        presence.appear(crate::wait::timeout()).expect_err("v9 is missing");
         let alone = place.net().presence(&place.group, &addresses[..1], false).expect("there is one");
         alone.appear(Duration::ZERO).expect_err("the right to run is over");
         assert!(!ip("addr").contains("10.9.0.50"));
@@ -452,7 +452,7 @@ fn neighbours_are_told_where_an_address_is_now() {
         for one in &addresses {
             outside.ip(&format!("neigh replace {} {former}", one.ip));
         }
-        presence.appear(LONG).expect("the addresses are put up");
+        presence.appear(crate::wait::timeout()).expect("the addresses are put up");
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         runtime.expect("a runtime").block_on(presence.clone().announce());
         let ours = ip("-br link show dev v0");

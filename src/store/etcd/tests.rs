@@ -15,9 +15,6 @@ use super::member::{Fault, LOGIN_TIMEOUT};
 use super::{Etcd, Settings, User};
 use crate::store::{Store, StoreError, Watched};
 
-/// Nothing that works takes longer, on a busy machine either.
-const TIMEOUT: Duration = Duration::from_secs(60);
-
 /// What a server does with a question.
 enum Does {
     /// Answers with this JSON.
@@ -248,7 +245,7 @@ async fn what_was_certainly_not_sent_goes_to_another_member() {
             }
         }
     };
-    let fault = timeout(TIMEOUT, fault).await.expect("it is known in time");
+    let fault = timeout(crate::wait::timeout(), fault).await.expect("it is known in time");
     assert!(fault.starts_with("cannot connect: "), "{fault}");
 }
 
@@ -306,19 +303,19 @@ async fn a_member_that_hangs_costs_no_beat() {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(TIMEOUT, asked).await.expect("it is asked again");
+    timeout(crate::wait::timeout(), asked).await.expect("it is asked again");
     let all = Fake::new(|path, _, _| if path == TXN { Does::Hangs } else { sound(path) }).await;
     let store = open(vec![all.url.clone()]);
     store.read().await.expect("it can be read");
     let begun = Instant::now();
-    assert_eq!(timeout(TIMEOUT, store.commit(beat(), true)).await, Ok(Answer::Unknown));
+    assert_eq!(timeout(crate::wait::timeout(), store.commit(beat(), true)).await, Ok(Answer::Unknown));
     assert!(begun.elapsed() >= Timing::CALM.beat * 2);
 }
 
 #[tokio::test]
 async fn a_name_that_nobody_knows_is_said_and_waited_for() {
     let store = open(vec!["http://nowhere.invalid".to_owned()]);
-    match timeout(TIMEOUT, store.read()).await.expect("it is known in time") {
+    match timeout(crate::wait::timeout(), store.read()).await.expect("it is known in time") {
         Err(StoreError::Away { member, why }) => {
             assert_eq!(member, "http://nowhere.invalid");
             assert!(why.starts_with("cannot find nowhere.invalid: "), "{why}");
@@ -342,7 +339,7 @@ async fn a_login_that_is_slower_than_the_question_it_is_for_is_there_for_the_nex
     let store = store.expect("it can be opened");
     let begun = Instant::now();
     let read = async { while store.read().await.is_err() {} };
-    timeout(TIMEOUT, read).await.expect("it logs in");
+    timeout(crate::wait::timeout(), read).await.expect("it logs in");
     // One that lasts so long has failed, and there is another.
     assert!(busy.count(LOGIN) == 1 || begun.elapsed() >= LOGIN_TIMEOUT, "{} logins", busy.count(LOGIN));
 }
@@ -404,7 +401,7 @@ async fn a_watch_gives_each_revision_whole_and_goes_on_where_it_broke_off() {
         Watched::Lost,
     ];
     for expected in told {
-        let news = timeout(TIMEOUT, watch.recv()).await.expect("it goes on");
+        let news = timeout(crate::wait::timeout(), watch.recv()).await.expect("it goes on");
         assert_eq!(news, Some(expected));
     }
     let mut asked: Vec<[bool; 3]> = fake.bodies(WATCH).iter().map(|body| from(body)).collect();
@@ -427,9 +424,9 @@ async fn a_watch_that_is_silent_though_the_store_goes_on_is_opened_elsewhere() {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(TIMEOUT, tried).await.expect("both are asked in turn");
+    timeout(crate::wait::timeout(), tried).await.expect("both are asked in turn");
     // A store that is older than what was told of it is a gap.
-    assert_eq!(timeout(TIMEOUT, store.watch(8).recv()).await, Ok(Some(Watched::Lost)));
+    assert_eq!(timeout(crate::wait::timeout(), store.watch(8).recv()).await, Ok(Some(Watched::Lost)));
 }
 
 #[tokio::test]
@@ -446,7 +443,7 @@ async fn a_store_that_is_away_is_no_reason_to_hurry() {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(TIMEOUT, again).await.expect("it is tried again");
+    timeout(crate::wait::timeout(), again).await.expect("it is tried again");
 }
 
 #[tokio::test]

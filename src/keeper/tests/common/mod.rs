@@ -14,7 +14,8 @@ use woodward_keeper::image::Image;
 use woodward_keeper::wire::lease::Standing;
 use woodward_keeper::wire::{Message, Order, Records, Report, State, Targets};
 
-pub const TIMEOUT: Duration = Duration::from_secs(60);
+#[path = "../../../../tests/support/wait.rs"]
+mod wait;
 
 /// A keeper with its directory.
 pub struct Bed {
@@ -53,7 +54,7 @@ impl Bed {
                 return found;
             }
             let errors = fs::read_to_string(self.dir.join("errors")).unwrap_or_default();
-            assert!(start.elapsed() < TIMEOUT, "no {what} in {lines:#?}\n{errors}");
+            assert!(start.elapsed() < wait::timeout(), "no {what} in {lines:#?}\n{errors}");
             std::thread::sleep(Duration::from_millis(2));
         }
     }
@@ -75,7 +76,7 @@ impl Bed {
             if let Some(status) = self.keeper.try_wait().expect("a child") {
                 return status;
             }
-            assert!(start.elapsed() < TIMEOUT, "the keeper does not end");
+            assert!(start.elapsed() < wait::timeout(), "the keeper does not end");
             std::thread::sleep(Duration::from_millis(2));
         }
     }

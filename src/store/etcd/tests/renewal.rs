@@ -12,7 +12,9 @@ fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
 /// Until the register can be read.
 async fn read(store: &Etcd) {
     let read = async { while store.read().await.is_err() {} };
-    timeout(TIMEOUT, read).await.unwrap_or_else(|_| panic!("never read: {:?}", store.members()));
+    timeout(crate::wait::timeout(), read)
+        .await
+        .unwrap_or_else(|_| panic!("never read: {:?}", store.members()));
 }
 
 #[tokio::test]
@@ -64,7 +66,7 @@ async fn a_password_is_changed_at_etcd_before_the_file_or_after_it() {
             drop(store.read().await)
         }
     };
-    timeout(TIMEOUT, refused).await.expect("it is refused");
+    timeout(crate::wait::timeout(), refused).await.expect("it is refused");
     write("three\n");
     read(&store).await;
     assert_eq!(fault(&store), "");
@@ -195,7 +197,7 @@ mod certificates {
                     }
                 }
             };
-            timeout(TIMEOUT, used).await.unwrap_or_else(|_| panic!("{name} is not used"));
+            timeout(crate::wait::timeout(), used).await.unwrap_or_else(|_| panic!("{name} is not used"));
         };
         shown("first").await;
 
