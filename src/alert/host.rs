@@ -222,7 +222,7 @@ impl Gathered {
                     return None;
                 }
                 let count = std::mem::take(times).len();
-                (format!("{path} has failed its checks {count} times: {}", fact.text), true)
+                (format!("{path} has failed its health check {count} times: {}", fact.text), true)
             }
             FactKind::HistoryLost | FactKind::JournalLost | FactKind::OutputLost | FactKind::NotKept => {
                 self.down.insert(fact.kind.clone());
@@ -273,7 +273,7 @@ fn message(events: &[Event], host: &str) -> Notification {
     }
     let help = kinds::find(&first.kind).map(|kind| kind.text.replace("@WOODWARD_PATH@", &first.path));
     rows.push(("Do", if first.grave { help.unwrap_or_default() } else { "nothing".to_owned() }));
-    rows.push(("When", format!("{} (said by {host})", format::rfc3339(first.at))));
+    rows.push(("When", format!("{} (reported by {host})", format::rfc3339(first.at))));
     let short = first.what.split(": ").next().unwrap_or(&first.what);
     Notification {
         subject: one_line(&format!("[woodward {host}] {short}{more}")),

@@ -287,7 +287,7 @@ async fn deliver(
                 }
                 Err(_) => {
                     is_away = true;
-                    "it takes too long".to_owned()
+                    "timed out".to_owned()
                 }
             };
             let (way, subject) = (transport.name(), &message.notification.subject);
@@ -373,7 +373,7 @@ impl Transport {
     }
 
     /// `reached`: who needs it no more, if it is tried again.
-    #[cfg_attr(not(feature = "smtp"), allow(unused_variables, reason = "only SMTP sends to each apart"))]
+    #[cfg_attr(not(feature = "smtp"), allow(unused_variables, reason = "only SMTP delivers to each recipient separately"))]
     async fn carry(&self, notification: &Notification, reached: &mut Vec<String>) -> Result<(), Miss> {
         match self {
             Transport::Sendmail(os, me) => {

@@ -54,7 +54,7 @@ impl Webhook {
         let place = &self.place;
         let addresses = lookup_host((place.host.as_str(), place.port))
             .await
-            .map_err(|error| Miss::Away(format!("cannot find {}: {error}", place.host)))?;
+            .map_err(|error| Miss::Away(format!("cannot resolve {}: {error}", place.host)))?;
         let webhook = self.clone();
         let tls = spawn_blocking(move || webhook.tls()).await;
         let tls = tls.map_err(|error| Miss::Away(error.to_string()))?.map_err(Miss::Away)?;
@@ -69,10 +69,10 @@ impl Webhook {
             _ if status.is_success() => Ok(()),
             // A redirect is not followed, because the settings do not name its target.
             Some(location) if status.is_redirection() => Err(Miss::Refused(format!(
-                "it answers {status}; set webhook to {:?} if you trust it",
+                "the server responded with {status}; set webhook to {:?} if you trust it",
                 hide_webhook(location)
             ))),
-            _ => Err(Miss::Refused(format!("it answers {status}"))),
+            _ => Err(Miss::Refused(format!("the server responded with {status}"))),
         }
     }
 }
@@ -88,7 +88,7 @@ async fn connect(
         match timeout(CONNECT_TIMEOUT, Connection::to(place, address, tls)).await {
             Ok(Ok(connection)) => return Ok(connection),
             Ok(Err(error)) => why = format!("cannot connect: {error}"),
-            Err(_) => why = format!("cannot connect: {address} does not answer"),
+            Err(_) => why = format!("cannot connect: {address} does not respond"),
         }
     }
     Err(why)

@@ -300,7 +300,7 @@ impl FromStr for Terms {
                 }
                 _ => None,
             };
-            known.ok_or_else(|| format!("\"{word}\" is none of intensity=, backoff=, limit=, retries"))?;
+            known.ok_or_else(|| format!("\"{word}\" is not one of intensity=, backoff=, limit=, retries"))?;
         }
         Ok(terms)
     }
@@ -364,7 +364,7 @@ impl FromStr for Account {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Account, String> {
-        let wrong = |line: &str| format!("\"{line}\" is no line of an account");
+        let wrong = |line: &str| format!("\"{line}\" is not a valid line of a restart record");
         let mut lines = text.lines();
         let head = lines.next().unwrap_or_default();
         let mut account = read_head(head).ok_or_else(|| wrong(head))?;

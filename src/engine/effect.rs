@@ -165,16 +165,16 @@ impl ErrorKind {
     pub fn clause(self) -> &'static str {
         match self {
             ErrorKind::Noproc => "its supervisor is not running",
-            ErrorKind::NotFound => "it is gone",
-            ErrorKind::AlreadyStarted | ErrorKind::Running => "it runs already",
-            ErrorKind::AlreadyPresent => "that id exists already",
+            ErrorKind::NotFound => "it no longer exists",
+            ErrorKind::AlreadyStarted | ErrorKind::Running => "it is already running",
+            ErrorKind::AlreadyPresent => "that id already exists",
             ErrorKind::Restarting => "a restart of it is pending",
             ErrorKind::StartFailed => "its start failed",
-            ErrorKind::BadSpec => "its specification is refused",
+            ErrorKind::BadSpec => "its specification is invalid",
             ErrorKind::SimpleOneForOne => "it holds instances of a template",
-            ErrorKind::Temporary => "it is temporary, and its supervisor has forgotten it",
-            ErrorKind::Overtaken => "another request or a stop from above came in between",
-            ErrorKind::TreeExists => "that tree runs already",
+            ErrorKind::Temporary => "it is temporary, and its supervisor has removed it",
+            ErrorKind::Overtaken => "it was interrupted by another request or by the stop of a supervisor",
+            ErrorKind::TreeExists => "that tree is already running",
             ErrorKind::Held => "it is held",
         }
     }

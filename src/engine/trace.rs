@@ -348,6 +348,6 @@ fn value_of<T: Copy>(names: &[(&'static str, T)], name: &str) -> Result<T, Strin
     let found = names.iter().find(|(n, _)| *n == name).map(|(_, value)| *value);
     found.ok_or_else(|| {
         let allowed: Vec<&str> = names.iter().map(|(n, _)| *n).collect();
-        format!("`{name}` is none of {}", allowed.join(", "))
+        format!("`{name}` is not one of {}", allowed.join(", "))
     })
 }

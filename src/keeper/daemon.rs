@@ -193,7 +193,7 @@ impl Keeper {
                 Status::Signal(signal) => format!("signal {signal}"),
                 Status::Unknown => "unknown status".to_owned(),
             };
-            say(&format!("the daemon has ended ({how}) and is started again; services go on"));
+            say(&format!("the daemon exited ({how}) and is being restarted; services keep running"));
         }
         self.table.note_daemon(&Identity::default());
         self.daemon_gone(since, now);
@@ -235,7 +235,7 @@ impl Keeper {
         }
         let Life::Alive { pid, .. } = &self.daemon.life else { return };
         if self.shutdown.stage == Stop::No && seconds >= HUNG_AFTER {
-            say("the daemon hangs and is killed");
+            say("killing the daemon because it hangs");
             sys::kill(*pid, if seconds == HUNG_AFTER { libc::SIGABRT } else { libc::SIGKILL }, false);
         }
     }
@@ -305,7 +305,7 @@ impl Keeper {
     /// The keeper stops the services itself.
     pub fn terminate(&mut self, now: u64) {
         if matches!(self.daemon.life, Life::Alive { .. }) {
-            say("the daemon does not answer: the keeper stops the services");
+            say("the daemon does not respond: the keeper stops the services");
         }
         self.close_door();
         self.shutdown.stage = Stop::Terminated { until: now + GRACE };

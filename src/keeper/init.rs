@@ -105,7 +105,7 @@ pub fn supervise(command: Command) -> u8 {
             sys::raw(libc::SYS_rt_sigaction, [signal, default.as_ptr() as usize, 0, 8, 0]);
         }
         if libc::prctl(libc::PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) != 0 && std::process::id() != 1 {
-            say("orphans cannot be reaped: this process is neither PID 1 nor may it be a sub-reaper");
+            say("cannot reap orphans: this process is not PID 1 and cannot become a subreaper");
         }
         if let Some(signal) = command.parent_death {
             libc::prctl(libc::PR_SET_PDEATHSIG, libc::c_ulong::from(signal), 0, 0, 0);
@@ -219,7 +219,7 @@ impl Init {
         let code = if self.command.success.contains(&code) { 0 } else { code };
         self.terminal.take_back(self.pid);
         if self.command.verbose {
-            say(&format!("{} has ended, exit code {code}", name(&self.command)));
+            say(&format!("{} exited with code {code}", name(&self.command)));
         }
         if self.command.reach != Reach::Process {
             self.strays.tell_new(libc::SIGTERM, reaper(&self.command, self.pid));
@@ -363,7 +363,7 @@ fn not_executed(program: &CStr, error: &io::Error) -> (i32, String) {
     match error.raw_os_error() {
         Some(libc::ENOENT) if searched => (NOT_FOUND, "not found in PATH".to_owned()),
         Some(libc::ENOENT) if std::path::Path::new(&*program.to_string_lossy()).exists() => {
-            (NOT_FOUND, "its interpreter is not found".to_owned())
+            (NOT_FOUND, "its interpreter was not found".to_owned())
         }
         Some(libc::ENOENT | libc::ENOTDIR) => (NOT_FOUND, "not found".to_owned()),
         Some(libc::EACCES) => (NOT_EXECUTABLE, "not executable".to_owned()),

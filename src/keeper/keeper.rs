@@ -223,11 +223,11 @@ impl Keeper {
                     (config.members)(&config.state, name, generation)
                 });
                 if alive + ended > 0 && handed.is_none() {
-                    let text = format!("{alive} of its processes go on, {ended} have ended");
-                    say(&format!("an earlier keeper is gone: {text}"));
+                    let text = format!("{alive} of its processes are still running, {ended} have exited");
+                    say(&format!("the previous keeper has died: {text}"));
                 }
             }
-            Err(e) => say(&format!("nothing that runs will survive this process: cannot note it: {e}")),
+            Err(e) => say(&format!("cannot save the process table, so services cannot be adopted if the keeper dies: {e}")),
         }
         if handed.is_none() {
             keeper.compare_store(&stored);

@@ -244,7 +244,7 @@ impl Keeper {
 
     fn watch_clocks(&mut self) -> Result<(), ()> {
         if self.lease.clocks.is_none() {
-            let clocks = Clocks::new().map_err(|e| say(&format!("cannot hold a deadline: {e}")))?;
+            let clocks = Clocks::new().map_err(|e| say(&format!("cannot enforce the lease: {e}")))?;
             for fd in clocks.fds() {
                 self.epoll.add(fd, libc::EPOLLIN, LEASE_EVENT).map_err(drop)?;
             }
@@ -410,7 +410,7 @@ impl Keeper {
         waiting.into_iter().for_each(|slot| self.cancel(slot));
         self.lease.changed = true;
         if !self.lease.groups.is_empty() {
-            say("the right to run has ended: the failover groups are killed");
+            say("the lease has expired: killing the failover groups");
         }
     }
 
@@ -452,7 +452,7 @@ impl Keeper {
             if let Some(watchdog) = self.lease.watchdog.take() {
                 let left = watchdog.timeout();
                 say(&format!(
-                    "the watchdog cannot be stopped (nowayout): it resets this machine in {left} s, unless somebody feeds it"
+                    "the watchdog cannot be stopped (nowayout): it resets this host in {left} s unless another program feeds it"
                 ));
                 watchdog.close();
             }

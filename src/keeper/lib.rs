@@ -122,7 +122,7 @@ pub fn run(config: Config) -> u8 {
         Ok(Ok(lock)) => lock,
         Ok(Err(pid)) => {
             setup::write_line(format_args!(
-                "error: cannot run in {at}: another woodward does already (pid {pid})"
+                "error: cannot run in {at}: another woodward is already running there (pid {pid})"
             ));
             return TRY_AGAIN;
         }

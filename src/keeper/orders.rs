@@ -75,7 +75,7 @@ impl Keeper {
         self.close_channel();
         match (&self.daemon.life, end) {
             (Life::Alive { pid, .. }, End::Malformed) => {
-                say("the daemon talks nonsense and is killed");
+                say("killing the daemon because it sent an invalid message");
                 sys::kill(*pid, libc::SIGKILL, false);
             }
             (Life::Alive { .. }, End::Closed) => self.daemon.silence = Some((now + SECOND, 0)),

@@ -258,7 +258,7 @@ impl Tab {
             error => Err(error),
         };
         if let Err(error) = made {
-            crate::setup::say(&format!("cannot note what runs in {FILE}: {error}"));
+            crate::setup::say(&format!("cannot save the process table in {FILE}: {error}"));
             return false;
         }
         self.room = places;
@@ -321,11 +321,11 @@ pub(crate) fn look(state: &Path) -> io::Result<Vec<SavedEntry>> {
     let mut there = vec![0; header.len()];
     file.read_exact_at(&mut there, 0)?;
     if there != header || file.metadata()?.len() != LENGTH as u64 {
-        return Err(io::Error::other(format!("{FILE} is of another version, boot or namespace")));
+        return Err(io::Error::other(format!("{FILE} is from another version, boot or namespace")));
     }
     let found = read(&file)?;
     if is_of_an_earlier_life(&found) {
-        return Err(io::Error::other(format!("{FILE} is of an earlier life of this container")));
+        return Err(io::Error::other(format!("{FILE} is from an earlier run of this container")));
     }
     let marks = found.into_iter().filter(|(at, _)| *at != DAEMON).filter_map(|(_, r)| r.mark());
     Ok(marks.filter(|mark| mark.stage != Stage::Idle).collect())

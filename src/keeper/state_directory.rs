@@ -61,7 +61,7 @@ impl Keeper {
         if let Err(why) = &restored
             && !self.state.told
         {
-            say(&format!("what runs may be started twice after the death of this process: {why}"));
+            say(&format!("services may be started twice if the keeper dies: {why}"));
         }
         self.state.told = restored.is_err();
     }
@@ -91,7 +91,7 @@ impl Keeper {
         }
         // What lies there is nobody's: a backup, say.
         let _ = fs::remove_file(Tab::place(state));
-        let (tab, _) = Tab::open(state).map_err(|e| format!("cannot note it in {}: {e}", state.display()))?;
+        let (tab, _) = Tab::open(state).map_err(|e| format!("cannot save the process table in {}: {e}", state.display()))?;
         self.table.note_all(tab);
         if let Life::Alive { pid, pidfd, .. } = &self.daemon.life
             && let Some(stat) = Stat::of(*pid)

@@ -439,7 +439,7 @@ impl Client {
             place.stage = Stage::Idle;
             self.undefine(&mut table, slot);
             drop(table);
-            let source = io::Error::other("another generation is still there");
+            let source = io::Error::other("a previous generation is still running");
             let error = SpawnError::Step { step: "start".to_owned(), source };
             self.tell(slot, generation, ProcessEvent::Failed(error));
         }

@@ -284,7 +284,7 @@ fn who_has(address: &Address, taken: io::Error, alone: &[i32], limit: Duration) 
         holders.iter().filter(|pid| all && alone.contains(pid)).map(ToString::to_string).collect();
     let remedy = match alone.as_slice() {
         [] => String::new(),
-        pids => format!(", left alone by an earlier stop: `kill {}` frees it", pids.join(" ")),
+        pids => format!(", left running by an earlier stop: `kill {}` frees it", pids.join(" ")),
     };
     match process_tree::told(holders) {
         Some(who) => io::Error::new(taken.kind(), format!("Address already in use by {who}{remedy}")),
@@ -389,7 +389,7 @@ fn unix(file: &Path, mode: u32) -> io::Result<OwnedFd> {
     }
     match fs::symlink_metadata(file) {
         Ok(meta) if !meta.file_type().is_socket() => {
-            return Err(io::Error::other("there is a file of this name that is no socket"));
+            return Err(io::Error::other("a file with this name exists and is not a socket"));
         }
         Ok(_) if is_served(&address)? => return Err(io::Error::from_raw_os_error(libc::EADDRINUSE)),
         Ok(_) => fs::remove_file(file)?,

@@ -141,7 +141,7 @@ fn library() -> io::Result<Option<PathBuf>> {
     };
     match own == program {
         true => Ok(None),
-        false if secure != 0 => Err(io::Error::other("a program with rights of its own takes no LD_PRELOAD")),
+        false if secure != 0 => Err(io::Error::other("LD_PRELOAD does not work for a setuid, setgid or file-capability program")),
         false => std::fs::canonicalize(file).map(Some),
     }
 }

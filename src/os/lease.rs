@@ -160,10 +160,10 @@ pub enum Unit {
 #[derive(Debug, thiserror::Error)]
 pub enum LeaseError {
     /// The keeper is a thread of this program: it ends with what it is to watch.
-    #[error("cannot hold a deadline: woodward runs as a library of another program")]
+    #[error("cannot enforce the lease: woodward is embedded in another program")]
     Library,
     /// The keeper is gone, or does not answer.
-    #[error("cannot hold a deadline: there is no keeper")]
+    #[error("cannot enforce the lease: there is no keeper")]
     Unguarded,
     /// The group cannot be killed as a whole.
     #[error("cannot bind {group}: {why}")]
@@ -177,7 +177,7 @@ pub enum LeaseError {
     #[error("cannot bind {0}: its renewals are too long")]
     TooLong(String),
     /// The keeper has as many groups as it takes.
-    #[error("cannot bind {0}: this node has {GROUPS} failover trees, and takes no more")]
+    #[error("cannot bind {0}: this node already has the maximum of {GROUPS} failover groups")]
     Full(String),
     /// Something of it still runs.
     #[error("cannot unbind {group}: processes {left:?} are left")]
@@ -201,13 +201,13 @@ impl LeaseError {
     /// What to do about it.
     pub fn hint(&self) -> Option<&'static str> {
         match self {
-            LeaseError::Library => Some("run the tree by `woodward run`"),
+            LeaseError::Library => Some("run the tree with `woodward run`"),
             LeaseError::Group { why, .. } if why.kind() == io::ErrorKind::NotFound => {
                 Some("failover needs cgroup.kill: Linux 5.14 or later")
             }
-            LeaseError::Full(_) => Some("move or stop others first, then `woodward cluster forgive` it"),
+            LeaseError::Full(_) => Some("move or stop other groups first, then run `woodward cluster forgive` for this group"),
             LeaseError::Watchdog { why, .. } if why.raw_os_error() == Some(libc::EBUSY) => {
-                Some("another program feeds it already")
+                Some("stop the other program that is using the watchdog")
             }
             _ => None,
         }
@@ -574,8 +574,7 @@ impl Lease {
                 let (path, wanted) = (watchdog.path.display().to_string(), watchdog.timeout);
                 if let Some(bites) = bites_after(&device, timeout).filter(|bites| *bites > wanted) {
                     let text = format!(
-                        "the watchdog {path} resets this machine {} s after the deadline, and others begin after {} ms: \
-                         `wait` must be longer than `hold` by as much",
+                        "the watchdog {path} resets this host {} s after the lease expires, but other nodes take over after {} ms: `wait` must exceed `hold` by at least the watchdog's time",
                         bites.as_secs(),
                         wanted.as_millis()
                     );

@@ -57,7 +57,7 @@ impl Limits {
                         self.limiting(own);
                         enter.push(dir.join("cgroup.procs"));
                         let made = fs::create_dir_all(&dir);
-                        (dir, made.map_err(|e| ("control group".to_owned(), e)))
+                        (dir, made.map_err(|e| ("cgroup".to_owned(), e)))
                     } else {
                         // One that is not there is as well. What runs in it has no limit from now on.
                         if dir.exists() && fs::remove_dir(&dir).is_err() {

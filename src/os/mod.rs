@@ -226,7 +226,7 @@ impl Os {
             for file in &enter {
                 match std::fs::write(file, pid.to_string()) {
                     Err(source) if source.raw_os_error() != Some(libc::ESRCH) => {
-                        return Err(SpawnError::Step { step: "control group".to_owned(), source });
+                        return Err(SpawnError::Step { step: "cgroup".to_owned(), source });
                     }
                     _ => {}
                 }
@@ -527,7 +527,7 @@ pub enum SpawnError {
         program: String,
     },
     /// A script whose interpreter is missing.
-    #[error("{program}: its interpreter {interpreter} is not found")]
+    #[error("{program}: its interpreter {interpreter} was not found")]
     NoInterpreter {
         /// As written.
         program: String,
@@ -541,7 +541,7 @@ pub enum SpawnError {
     #[error("group {0}: not known on this host")]
     NoGroup(String),
     /// Of a failover group whose right to run here is over, or has not begun.
-    #[error("this node has no right to run it: the deadline has passed")]
+    #[error("this node may not run it: its lease has expired")]
     NoRight,
     /// A step between clone and exec failed, or the clone itself.
     #[error("{step}: {source}")]

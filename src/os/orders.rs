@@ -158,7 +158,7 @@ impl Client {
         let is_used = opened.is_some() || child.is_some_and(|child| child.killed);
         let again = is_used.then(|| descriptors.clone());
         let open = |group: &Group| opened.map_or_else(|| group.open().map(Arc::new), Ok);
-        let directory = group.as_ref().map(open).transpose().map_err(|e| step("control group", e))?;
+        let directory = group.as_ref().map(open).transpose().map_err(|e| step("cgroup", e))?;
         let home = self.cgroups.as_ref().zip(group.as_ref().map(Group::home));
         let groups_of_v1 = self.limits.set(home, &program.path, &program.resources)?;
         let (mut image, variables) = program::image(program, &file)?;
@@ -170,7 +170,7 @@ impl Client {
             let exe = exe.ok_or_else(|| {
                 step(
                     "stage",
-                    io::Error::other("a library that was loaded has none: link it into the program"),
+                    io::Error::other("not available in a dynamically loaded library: link it into the program"),
                 )
             })?;
             let free = descriptors.iter().map(|&(number, _)| number + 1).max().unwrap_or(3);

@@ -216,7 +216,7 @@ fn attainable(path: &str, (what, soft, hard): (Resource, u64, u64)) -> (u32, u64
     let files =
         files.and_then(|text| text.trim().parse().ok()).filter(|most| *most < hard && can_be_had(*most));
     let most = files.unwrap_or(own.rlim_max);
-    tracing::warn!(child = path, limit = ?what, wanted = hard, most, "a limit above what can be had here: it gets the most");
+    tracing::warn!(child = path, limit = ?what, wanted = hard, most, "a limit is above the maximum allowed here; using the maximum");
     (resource, soft.min(most), most)
 }
 
@@ -316,10 +316,10 @@ pub(super) fn explain(attempt: &Attempt, step: u8, errno: i32) -> SpawnError {
         Some(Step::Limits) => "limits".to_owned(),
         Some(Step::Nice) => format!("nice {}", identity.nice.unwrap_or(0)),
         Some(Step::Cgroup) if errno == KILLED_ON_ENTRY => {
-            let source = io::Error::other("the new process was killed before it began");
-            return SpawnError::Step { step: "control group".to_owned(), source };
+            let source = io::Error::other("the new process was killed before it started");
+            return SpawnError::Step { step: "cgroup".to_owned(), source };
         }
-        Some(Step::Cgroup) => "control group".to_owned(),
+        Some(Step::Cgroup) => "cgroup".to_owned(),
         Some(Step::Session) => "session".to_owned(),
         Some(Step::Descriptors) => "descriptors".to_owned(),
         Some(Step::Clone) => "new process".to_owned(),
@@ -336,7 +336,7 @@ fn interpreter(file: &Path) -> Option<String> {
             let line = std::str::from_utf8(rest.split(|&byte| byte == b'\n').next()?).ok()?;
             let name = line.split([' ', '\t']).find(|word| !word.is_empty())?;
             // The kernel takes it for a part of the name.
-            Some(name.replace('\r', "\\r (the file has the line ends of Windows)"))
+            Some(name.replace('\r', "\\r (the file has Windows line endings)"))
         }
         None if start.starts_with(b"\x7fELF") => {
             let text = start

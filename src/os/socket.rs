@@ -28,7 +28,7 @@ impl Descriptor {
 }
 
 pub(super) fn malformed(_: wire::Malformed) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "the keeper speaks another language")
+    io::Error::new(io::ErrorKind::InvalidData, "the keeper uses an incompatible protocol version")
 }
 
 /// Whether all that was sent through this socket has been read.

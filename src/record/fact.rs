@@ -170,7 +170,7 @@ impl FactLine {
     /// `by ana: "mirror is being moved"`: the person who wanted it, and why, if that was said.
     pub fn by_whom(&self) -> String {
         let who = |by: &str| Who { by: by.to_owned(), text: self.word("text").map(str::to_owned) };
-        self.word("by").map_or_else(|| "by hand".to_owned(), |by| format!("by {}", who(by)))
+        self.word("by").map_or_else(|| "manually".to_owned(), |by| format!("by {}", who(by)))
     }
 
     /// A field that is a text.
@@ -221,7 +221,7 @@ pub(super) fn restart_clause(line: &FactLine, along: &str) -> String {
     let count = line.number("count").unwrap_or(0);
     let account = if count == 0 {
         let by = line.word("by").map(|_| format!(" {}", line.by_whom())).unwrap_or_default();
-        format!("asked for{by}, not counted")
+        format!("requested{by}, does not count toward the limit")
     } else {
         let period = span(Duration::from_secs(line.number("period").unwrap_or(0)));
         let own = if line.flag("own_limit") { "its own limit" } else { "limit" };
@@ -292,7 +292,7 @@ impl FactWriter<'_> {
                 }
                 (FactKind::Starting, "starting".to_owned())
             }
-            What::Adopted => (FactKind::Adopted, "found running and taken over".to_owned()),
+            What::Adopted => (FactKind::Adopted, "already running, adopted by this daemon".to_owned()),
             What::Started => (FactKind::Started, self.started()),
             What::Ready => (FactKind::Ready, self.ready()),
             What::Declined => (FactKind::Declined, "declined to start".to_owned()),
@@ -303,7 +303,7 @@ impl FactWriter<'_> {
             What::Restart { .. } => (FactKind::Restart, self.restart()),
             What::DraggedAlong { with } => {
                 let with = (self.scene.path)(with);
-                let text = format!("goes along with {}", leaf(&with));
+                let text = format!("restarts together with {}", leaf(&with));
                 self.put("with", with);
                 (FactKind::DraggedAlong, text)
             }
@@ -311,11 +311,11 @@ impl FactWriter<'_> {
             What::Backoff { until, n } => {
                 let left = self.put_until(Some(until)).unwrap_or_default();
                 self.put("n", n);
-                (FactKind::Backoff, format!("backing off, again in {left}"))
+                (FactKind::Backoff, format!("backing off, restart in {left}"))
             }
             What::Asked { within } => (FactKind::Asked, self.asked(within)),
-            What::Killed => (FactKind::Killed, "killed: SIGKILL to all of it".to_owned()),
-            What::Stuck => (FactKind::Stuck, "killed, but not gone".to_owned()),
+            What::Killed => (FactKind::Killed, "killed: SIGKILL to all its processes".to_owned()),
+            What::Stuck => (FactKind::Stuck, "killed, but has not exited".to_owned()),
             What::ReportChildTerminated { reason } => {
                 self.report(FactKind::ReportChildTerminated, Some(reason), None)
             }
@@ -327,13 +327,13 @@ impl FactWriter<'_> {
                 (FactKind::LimitExceeded, self.limit_exceeded(then, own_limit))
             }
             What::AutoShutdown => {
-                let text = format!("significant: its end shuts {} down", leaf(self.supervisor()));
+                let text = format!("significant child exited: {} shuts down", leaf(self.supervisor()));
                 (FactKind::AutoShutdown, text)
             }
             What::Parked { until } => {
                 let text = match self.put_until(until) {
-                    Some(left) => format!("parked, again in {left}"),
-                    None => "parked until somebody starts it".to_owned(),
+                    Some(left) => format!("parked, next retry in {left}"),
+                    None => "parked until started manually".to_owned(),
                 };
                 (FactKind::Parked, text)
             }
@@ -380,7 +380,7 @@ impl FactWriter<'_> {
         }
         if let Some(backoff) = self.extras.backoff.filter(|time| !time.is_zero()) {
             self.put("backoff_ms", u64::try_from(backoff.as_millis()).unwrap_or(u64::MAX));
-            text.push_str(&format!("; back-off was {}", span(backoff)));
+            text.push_str(&format!("; backoff was {}", span(backoff)));
         }
         text
     }
@@ -388,7 +388,7 @@ impl FactWriter<'_> {
     fn ready(&mut self) -> String {
         let condition = self.extras.worker.and_then(|worker| worker.ready.as_ref()).map(probe);
         let held = Some(self.extras.settle).filter(|time| !time.is_zero());
-        let held = held.map(|time| format!("held for {}", span(time)));
+        let held = held.map(|time| format!("stable for {}", span(time)));
         match (condition, held) {
             (Some(condition), Some(held)) => format!("ready: {condition}, {held}"),
             (Some(text), None) | (None, Some(text)) => format!("ready: {text}"),
@@ -428,10 +428,10 @@ impl FactWriter<'_> {
             (_, Reason::NotReady) => format!("{ENDED}{how}; it was not ready in time"),
             (_, Reason::Sick) => format!("{ENDED}{how}; its health check had failed"),
             (Exit::Reason(_), _) => format!("{ENDED}{how}"),
-            (Exit::Unknown, _) => "ended while nobody was watching: status unknown".to_owned(),
-            _ if asked => format!("{ENDED}{how}; its group is empty"),
+            (Exit::Unknown, _) => "exited unobserved: status unknown".to_owned(),
+            _ if asked => format!("{ENDED}{how}; no processes left"),
             (Exit::Signal(number), _) if self.extras.by_hand == Some(number) => {
-                format!("{ENDED}{how}, sent by hand")
+                format!("{ENDED}{how}, sent by an operator")
             }
             (Exit::Signal(_), _) => format!("{ENDED}{how}, not sent by woodward"),
             (Exit::Code(_), _) => format!("{ENDED}{how}"),
@@ -460,8 +460,8 @@ impl FactWriter<'_> {
         }
         let along = match others {
             0 => String::new(),
-            1 => "1 more goes too".to_owned(),
-            n => format!("{n} more go too"),
+            1 => "also restarts 1 sibling".to_owned(),
+            n => format!("also restarts {n} siblings"),
         };
         let fields = std::mem::take(&mut self.fields);
         let line = FactLine::note(0, 0, "", 0, "restart", String::new());
@@ -515,17 +515,17 @@ impl FactWriter<'_> {
         let name = leaf(supervisor);
         let what = match (then, format::parent(supervisor)) {
             (Exhausted::Park, _) => "is parked".to_owned(),
-            (Exhausted::Failover, _) => "gives up, another node shall have it".to_owned(),
-            (Exhausted::Reboot, _) => "gives up, the machine shall be rebooted".to_owned(),
-            (Exhausted::Escalate, Some(above)) => format!("gives up, {} decides", leaf(above)),
-            (Exhausted::Escalate | Exhausted::Exit, _) => "gives up, the tree ends".to_owned(),
+            (Exhausted::Failover, _) => "gives up, failing over to another node".to_owned(),
+            (Exhausted::Reboot, _) => "gives up, rebooting the host".to_owned(),
+            (Exhausted::Escalate, Some(above)) => format!("gives up, escalating to {}", leaf(above)),
+            (Exhausted::Escalate | Exhausted::Exit, _) => "gives up, the tree stops".to_owned(),
         };
         format!("{limit}: {name} {what}")
     }
 
     fn tree_ended(&mut self, how: TreeEnd) -> String {
         let (word, text) = match how {
-            TreeEnd::Stopped => ("stopped", "stopped as asked".to_owned()),
+            TreeEnd::Stopped => ("stopped", "stopped on request".to_owned()),
             TreeEnd::Essential(exit) => {
                 let ended = self.put_exit(exit);
                 let text = match exit {
@@ -538,8 +538,8 @@ impl FactWriter<'_> {
             }
             TreeEnd::GaveUp => ("gave_up", "it gave up".to_owned()),
             TreeEnd::Shutdown => ("shutdown", "it shut itself down".to_owned()),
-            TreeEnd::Failover => ("failover", "it gave up, another node shall have it".to_owned()),
-            TreeEnd::Reboot => ("reboot", "it gave up, the machine shall be rebooted".to_owned()),
+            TreeEnd::Failover => ("failover", "it gave up, failing over to another node".to_owned()),
+            TreeEnd::Reboot => ("reboot", "it gave up, rebooting the host".to_owned()),
         };
         self.put("how", word);
         format!("{TREE_ENDED}{text}")

@@ -91,7 +91,7 @@ impl Files {
                 }
             }
             Outcome::Back { missed } => {
-                let text = format!("writes {} again; {missed} lines were dropped", file.name());
+                let text = format!("writing {} again; {missed} lines were dropped", file.name());
                 self.back.note(&batch.source.path, "output_back", text);
             }
         }
@@ -148,13 +148,13 @@ impl History {
         match (changed, fails) {
             (false, _) => None,
             (true, true) => {
-                Some(("history_lost", format!("cannot write {name}: {error}; facts are kept in memory only")))
+                Some(("history_lost", format!("cannot write {name}: {error}; events are kept in memory only")))
             }
             (true, false) => Some((
                 "history_back",
                 match std::mem::take(&mut self.lost) {
-                    0 => format!("writes {name} again; no fact is missing"),
-                    lost => format!("writes {name} again; {lost} facts are not in it"),
+                    0 => format!("writing {name} again; no events are missing"),
+                    lost => format!("writing {name} again; {lost} events are missing from it"),
                 },
             )),
         }

@@ -69,269 +69,269 @@ macro_rules! kinds {
 
 kinds! {
     Adopted "adopted" Info
-        "A process was taken over"
-        "It was running when a new daemon began and goes on undisturbed.";
+        "A running process was adopted"
+        "The process was already running when a new daemon started. It keeps running.";
     Applied "applied" Notice
         "A tree file was applied"
-        "What differs from what ran restarts, starts or stops; the facts after this one say which and why.";
+        "Only the children that changed are restarted, started or stopped. The following events name them and give the reasons.";
     ApplyRefused "apply_refused" Warning
         "A tree file was not applied"
-        "Nothing was changed. `woodward check FILE` says what is wrong with it.";
+        "Nothing was changed. Run `woodward check FILE` to see the errors.";
     Asked "asked" Info
         "A child was asked to stop"
-        "It has the time named in the message; then it is killed.";
+        "The child is killed if it does not stop within the time given in the message.";
     AutoShutdown "auto_shutdown" Notice
-        "A significant child has ended"
-        "Its supervisor was told to shut down with it: `auto_shutdown` in the tree file.";
+        "A significant child exited"
+        "Its supervisor shuts down too, because `auto_shutdown` is set in the tree file.";
     Backoff "backoff" Info
-        "A restart waits"
-        "The pause before a restart grows with each crash in a row. To start at once: woodward start @WOODWARD_PATH@.";
+        "A restart is delayed by backoff"
+        "The delay before a restart grows with each consecutive crash. To start the child now, run: woodward start @WOODWARD_PATH@.";
     BackgroundKilled "background_killed" Warning
         "A daemon that went into the background was killed"
-        "Its command ended well and left processes behind. woodward runs what stays in the foreground, and ends with a child what belongs to it: give the command its option for that (`nginx -g 'daemon off;'`, `redis-server --daemonize no`).";
+        "The command exited successfully but left processes behind, and woodward killed them. A service must stay in the foreground. Add the program's option for that, such as `nginx -g 'daemon off;'` or `redis-server --daemonize no`.";
     Blocked "blocked" Error
         "A task blocks its thread"
-        "It did not end when it was dropped, and nobody can end it; its thread is lost until it comes back. It has to wait with await, or do its long work in spawn_blocking.";
+        "The task did not stop when it was cancelled, and it cannot be killed. Its thread is unavailable until the task yields. Use await for waiting and spawn_blocking for long computations.";
     Chaos "chaos" Warning
-        "A fault was made on purpose"
-        "`woodward chaos` is trying what this tree endures; what follows from it is no accident.";
+        "A fault was injected"
+        "`woodward chaos` is testing how this tree recovers. The failures that follow are intentional.";
     ClockSet "clock_set" Notice
         "The clock of this host was set"
-        "Times recorded before this one are off by as much; `availability`, `why` and `status` reckon with what has really gone by.";
+        "Timestamps recorded before this event are off by the same amount. `availability`, `why` and `status` use the time that has really elapsed.";
     ClusterJoined "cluster_joined" Notice
         "This node has joined its cluster"
-        "Whatever it had to run before has ended; from now on it may be given groups. woodward cluster status.";
+        "Everything that the node ran for the cluster before has stopped, and it can now be assigned failover groups. See: woodward cluster status.";
     DaemonStarted "daemon_started" Notice
         "A woodward daemon has started"
-        "If nobody started it, the one before has died. Services do not notice that; what they wrote meanwhile is kept.";
+        "If this start was not requested, the previous daemon has died. Services keep running when that happens, and their output is kept.";
     Declined "declined" Info
         "A child declined to start"
-        "Its condition did not hold, so it counts as done.";
+        "Its start condition was not met, so it counts as done.";
     Done "done" Info
-        "A task is done"
-        "It ended as it should and is not started again.";
+        "A task has completed"
+        "It finished successfully and is not restarted.";
     DraggedAlong "dragged_along" Notice
-        "A child is restarted with another one"
-        "The strategy of its supervisor says that it goes along with @WOODWARD_WITH@. It is not counted against any limit.";
+        "A child is restarted with a sibling"
+        "The strategy of its supervisor restarts it together with @WOODWARD_WITH@. This does not count toward any restart limit.";
     Ended "ended" Info
-        "A process has ended"
-        "How it ended stands in the message. A signal that woodward did not send came from a person, from the kernel (out of memory: look at `journalctl -k`), or was a fault of the program.\nThe whole story: woodward why @WOODWARD_PATH@. Its last words: woodward logs @WOODWARD_PATH@.";
+        "A process exited"
+        "The message gives the exit status. A signal that woodward did not send came from an operator, from the kernel (for out-of-memory kills, see `journalctl -k`), or from a bug in the program.\nFor the whole incident, run: woodward why @WOODWARD_PATH@. For its last output, run: woodward logs @WOODWARD_PATH@.";
     Evicted "evicted" Warning
-        "A process in no tree was stopped"
-        "It was found running, and the tree file does not name it any more.";
+        "A process that is in no tree was stopped"
+        "The process was still running, but its service is no longer in the tree file.";
     MoveRefused "move_refused" Warning
-        "A group could not be moved where it was wanted"
-        "The node is not able any more, or a command of `before_move` has failed: it stands in the message. More: woodward cluster why @WOODWARD_PATH@.";
+        "A failover group could not be moved"
+        "The target node can no longer run the group, or a `before_move` command failed. The message says which. For details, run: woodward cluster why @WOODWARD_PATH@.";
     FailbackWaits "failback_waits" Info
-        "A group would go back to a better node"
-        "It does when that node has proved itself: `failback` in the tree file. At once: woodward cluster move @WOODWARD_PATH@.";
+        "A failover group is waiting to fail back"
+        "The group moves back when its preferred node has been stable for long enough; see `failback` in the tree file. To move it now, run: woodward cluster move @WOODWARD_PATH@.";
     GroupActive "group_active" Notice
-        "A group is up on this node"
-        "All of it is ready, and its addresses are here.";
+        "A failover group is up on this node"
+        "All its services are ready, and its virtual IP addresses are on this node.";
     GroupBroken "group_broken" Error
-        "No node is able to run a group"
-        "Of each node the message says why not. When the reason is mended: woodward cluster forgive @WOODWARD_PATH@. The whole story: woodward cluster why @WOODWARD_PATH@.";
+        "No node can run a failover group"
+        "The message gives the reason for each node. After fixing the cause, run: woodward cluster forgive @WOODWARD_PATH@. For details, run: woodward cluster why @WOODWARD_PATH@.";
     GroupDown "group_down" Notice
-        "A group has ended on this node"
-        "Nothing of it runs here any more, and it has no address here.";
+        "A failover group has stopped on this node"
+        "None of its services run on this node, and its virtual IP addresses have been removed.";
     GroupGiven "group_given" Notice
-        "A group has another owner"
-        "The message says from whom, to whom and why. The whole story: woodward cluster why @WOODWARD_PATH@.";
+        "A failover group has a new owner"
+        "The message names the old node, the new node and the reason. For details, run: woodward cluster why @WOODWARD_PATH@.";
     GroupStarting "group_starting" Notice
-        "A group is brought up on this node"
-        "Its addresses come last, when all of it is ready.";
+        "A failover group is starting on this node"
+        "Its virtual IP addresses are added last, when all its services are ready.";
     GroupStopping "group_stopping" Notice
-        "A group is brought down on this node"
-        "Its addresses have gone first.";
+        "A failover group is stopping on this node"
+        "Its virtual IP addresses were removed first.";
     GroupStuck "group_stuck" Error
-        "A group was killed and does not end"
-        "A process of it hangs in the kernel, most often on a disk or a file server that does not answer. No other node starts the group before this one is dead or the process gone: mend that, or cut this node's power.";
+        "A failover group was killed but has not exited"
+        "One of its processes is stuck in the kernel, usually on an unresponsive disk or file server. No other node starts the group until the process has exited or this node is dead. Fix the cause, or power off this node.";
     Held "held" Notice
         "Restarts are suspended"
-        "A person holds it: it is not restarted until the end of the hold, or until woodward release @WOODWARD_PATH@.";
+        "An operator has put the child on hold. It is not restarted until the hold expires or you run: woodward release @WOODWARD_PATH@.";
     HistoryBack "history_back" Notice
-        "The history is written again"
-        "What happened meanwhile has been added to it. Facts that it says are missing stand nowhere else on disk.";
+        "The history can be written again"
+        "The events from the outage have been added to the history. Events that the message reports as missing are not stored anywhere on disk.";
     HistoryLost "history_lost" Error
         "The history cannot be written"
-        "Services are not affected. Facts are kept in memory only, so look at the disk before the daemon ends.";
+        "Services are not affected. Events are kept in memory only, so check the disk before the daemon exits.";
     HookFailed "hook_failed" Warning
-        "A command beside a child has failed"
-        "A command of `before_start`, `after_stop` or the like ended badly; the message says which.";
+        "A hook has failed"
+        "A hook such as `before_start` or `after_stop` failed. The message names the command.";
     JournalBack "journal_back" Notice
-        "The journal takes records again"
-        "So many records did not reach it; facts among them are in the history.";
+        "The journal accepts records again"
+        "The message gives the number of records that were dropped. Dropped events are still in the history.";
     JournalLost "journal_lost" Warning
-        "The journal did not take a record"
-        "Services are not affected. Records are counted and dropped until it takes them again: systemctl status systemd-journald.";
+        "The journal did not accept a record"
+        "Services are not affected. Records are dropped and counted until the journal accepts them again. Check: systemctl status systemd-journald.";
     KeptAgain "kept_again" Notice
-        "The run state is written again"
-        "What a new daemon needs to know stands there again.";
+        "The run state can be written again"
+        "The data that a new daemon needs to take over the services is up to date again.";
     KernelFailed "kernel_failed" Error
-        "A mistake in woodward itself"
-        "The part that decides failed and was built anew from what was written down; services are not affected. Please report it with this record.";
+        "Internal error in woodward"
+        "The decision logic failed and was rebuilt from the run state. Services are not affected. Please report this bug and include this record.";
     Killed "killed" Warning
         "A child was killed"
-        "It did not stop in time, so all processes of it got SIGKILL. If that happens each time, give it more: `shutdown` in the tree file.";
+        "The child did not stop in time, so all its processes were sent SIGKILL. If this happens every time, increase `shutdown` in the tree file.";
     KillsLate "kills_late" Warning
-        "A deadline may be missed here"
-        "The keeper lacks what the message names. A real-time priority: CAP_SYS_NICE, or LimitRTPRIO=1 in the unit of woodward.";
+        "The lease may be enforced late on this node"
+        "The keeper lacks the resource named in the message. For real-time priority, grant CAP_SYS_NICE or set LimitRTPRIO=1 in woodward's systemd unit.";
     LeftoversKilled "leftovers_killed" Info
-        "What a child left behind was killed"
-        "Its main process had ended by itself. What belongs to a child ends with it, so that the next start finds nothing in its way; `stop = { kill = \"process\" }` in the tree file leaves it alone.";
+        "Leftover processes of a child were killed"
+        "The main process exited, so woodward killed the remaining processes to give the next start a clean state. To leave them running, set `stop = { kill = \"process\" }` in the tree file.";
     LimitsMissing "limits_missing" Warning
-        "A limit of a service does not hold"
-        "This host lacks the control group controller, or the file of it, that would hold it; the service runs all the same. What holds instead: woodward check.";
+        "A resource limit is not enforced"
+        "This host lacks the cgroup controller or control file for the limit. The service runs without it. To see which limits apply, run: woodward check.";
     LimitExceeded "limit_exceeded" Error
         "A restart limit was exceeded"
-        "More crashes in a row than its limit allows, so the supervisor stops trying; the message says who decides now. Look for the cause of the first crash: woodward why @WOODWARD_PATH@.";
+        "There were more crashes than the restart limit allows, so the supervisor stops restarting. The message says what happens next. To find the cause, run: woodward why @WOODWARD_PATH@.";
     MainProcess "main_process" Info
-        "Another process is the main one"
-        "The service has said so (`MAINPID=` of sd_notify): signals go there, and its end is the end of the service.";
+        "The main process of a service has changed"
+        "The service sent `MAINPID=` through sd_notify. Signals now go to that process, and the service is down when that process exits.";
     Maintenance "maintenance" Warning
-        "Maintenance of the cluster"
-        "While it is on, nothing is started, moved or taken over by itself. woodward cluster maintenance off.";
+        "Cluster maintenance mode"
+        "In maintenance mode, no failover group is started, moved or taken over automatically. To leave it, run: woodward cluster maintenance off.";
     NameTaken "name_taken" Error
-        "Two machines have one name"
-        "The one that was there first goes on, and this one runs nothing of the cluster. Give it a name of its own (the setting `node`, or its host name) and start woodward anew.";
+        "Two nodes have the same name"
+        "The node that joined first keeps running, and this node runs no failover groups. Give this node a unique name (the setting `node`, or its host name) and restart woodward.";
     NoStream "no_stream" Error
         "The output of a child is not captured"
-        "The pipe for it could not be made, so its output is lost. Is the run directory full?";
+        "The output pipe could not be created, so the output is lost. Check whether the run directory is full.";
     NetworkMended "network_mended" Warning
-        "Addresses or the gate of a group were gone"
-        "Somebody has taken away what woodward had put up: another program that writes nftables rules or addresses. It is put up again; have that program leave the table of woodward alone.";
+        "The addresses or the gate of a failover group were removed"
+        "Another program removed addresses or nftables rules that woodward had added. woodward restores them. Configure that program to leave woodward's nftables table and addresses alone.";
     NodeBack "node_back" Notice
-        "A node of the cluster is back"
-        "Its beats come again, or it has joined anew.";
+        "A cluster node is back"
+        "The node is sending heartbeats again, or it has rejoined the cluster.";
     FenceAgent "fence_agent" Warning
-        "A fence agent would not do"
-        "Nobody is dead yet. woodward cluster fence --test NODE says what it answers; mend it before it is needed.";
+        "A fence agent failed its check"
+        "No node has failed yet, but fencing may not work when one does. To see the agent's response, run: woodward cluster fence --test NODE.";
     NodeStaysOff "node_stays_off" Warning
-        "A fenced node stays off"
-        "It was fenced, and its agent has not switched it on again. Look at it, and switch it on by hand.";
+        "A fenced node is still powered off"
+        "The node was fenced, and its fence agent has not powered it on again. Inspect the node and power it on manually.";
     NodeDead "node_dead" Warning
-        "A node of the cluster is dead"
-        "It was not seen for the `wait` of its timing: it lost its power, froze, or was cut off. What it ran goes to others. woodward cluster status.";
+        "A cluster node is dead"
+        "The node sent no heartbeat for the `wait` time: it lost power, froze, or was cut off from the network. Other nodes take over its failover groups. See: woodward cluster status.";
     NodeFenced "node_fenced" Warning
-        "A node of the cluster was fenced"
-        "Its power was cut by an agent of `fencing`, or the message says why not.";
+        "A cluster node was fenced"
+        "A fence agent from `fencing` powered the node off. If that failed, the message gives the reason.";
     NotKept "not_kept" Error
         "The run state cannot be written"
-        "Services run, but after the death of the daemon the next one may know less of them. Is the run directory full?";
+        "Services keep running, but if the daemon dies, the next daemon may have outdated information about them. Check whether the run directory is full.";
     OutputBack "output_back" Notice
-        "A log file is written again"
-        "So many lines are missing in it.";
+        "A log file can be written again"
+        "The message gives the number of lines that are missing from the file.";
     OutOfMemory "out_of_memory" Warning
-        "A service was killed for memory"
-        "It used more than its `memory_max`. If it needs more: woodward set @WOODWARD_PATH@ memory_max=SIZE; else it leaks, and will do it again.";
+        "A service exceeded its memory limit and was killed"
+        "The service used more than its `memory_max`. If it needs more, run: woodward set @WOODWARD_PATH@ memory_max=SIZE. If it has a memory leak, it will be killed again.";
     OutputLost "output_lost" Error
         "A log file cannot be written"
         "The child is not affected. Its lines are dropped and counted until the file can be written.";
     Parked "parked" Error
         "A child is parked"
-        "It crashed too often and is left alone, until the time in the message or until somebody starts it: woodward start @WOODWARD_PATH@. Why: woodward why @WOODWARD_PATH@.";
+        "The child crashed too often. It stays down until the time given in the message, or until you run: woodward start @WOODWARD_PATH@. To find the cause, run: woodward why @WOODWARD_PATH@.";
     Ready "ready" Info
         "A child is ready"
-        "What waited for it may start now.";
+        "Children that were waiting for it can now start.";
     Released "released" Notice
-        "Restarts are on again"
-        "The hold has ended.";
+        "Automatic restarts are enabled again"
+        "The hold has expired or was released.";
     Reloaded "reloaded" Notice
         "A service was asked to reload"
-        "By its own `reload` in the tree file.";
+        "woodward used the service's `reload` action from the tree file.";
     ReportChildTerminated "report_child_terminated" Info
-        "OTP's report of an end"
-        "Says again, in the words of Erlang/OTP, what other records say.";
+        "OTP report: a child terminated"
+        "This record repeats other events in the format of an Erlang/OTP supervisor report.";
     ReportShutdownError "report_shutdown_error" Info
-        "OTP's report of a bad shutdown"
-        "Says again, in the words of Erlang/OTP, what other records say.";
+        "OTP report: shutdown error"
+        "This record repeats other events in the format of an Erlang/OTP supervisor report.";
     ReportStartError "report_start_error" Info
-        "OTP's report of a failed start"
-        "Says again, in the words of Erlang/OTP, what other records say.";
+        "OTP report: start error"
+        "This record repeats other events in the format of an Erlang/OTP supervisor report.";
     Restart "restart" Notice
         "A supervisor restarts a child"
-        "By its strategy @WOODWARD_STRATEGY@; who goes along and how much of the limit is used stand in the message.";
+        "The supervisor uses the strategy @WOODWARD_STRATEGY@. The message says how many siblings also restart and how much of the restart limit is used.";
     RestartedByApply "restarted_by_apply" Notice
-        "A new tree restarts a child"
-        "`woodward apply` found keys of it changed; the message says which.";
+        "An apply restarts a child"
+        "`woodward apply` found changes in the child's configuration. The message lists the changed keys.";
     Rests "rests" Info
         "A service waits for a connection"
         "It exited normally; its sockets stay open, and the next connection starts it.";
     Resumed "resumed" Info
-        "Health is checked again"
-        "What it depends on is up.";
+        "Health checks have resumed"
+        "The services that it depends on are up again.";
     SettingsRefused "settings_refused" Error
         "A setting cannot be used"
         "Services keep running, but alerts may not be delivered, or the daemon uses its previous settings. Find the mistake with woodward settings, fix it, and run woodward upgrade.";
     Sick "sick" Warning
         "A health check has failed"
-        "Too many checks in a row, so the child is stopped and treated as after a crash.";
+        "Too many consecutive checks failed, so the child is stopped and handled as if it had crashed.";
     Signal "signal" Notice
-        "A signal was passed on"
-        "woodward got it and passed it to the services, as an init does.";
+        "A signal was forwarded"
+        "woodward received the signal and forwarded it to the services, as an init process does.";
     Signalled "signalled" Notice
-        "A signal was sent on demand"
-        "A person asked for it; the message says which.";
+        "A signal was sent on request"
+        "An operator requested the signal. The message names it.";
     StartFailed "start_failed" Warning
         "A start has failed"
-        "It never was ready. The message says why; its last words: woodward logs @WOODWARD_PATH@.";
+        "The child never became ready. The message gives the reason. For its last output, run: woodward logs @WOODWARD_PATH@.";
     Started "started" Info
         "A process was started"
-        "It is not ready yet, unless the next record says so.";
+        "The process is running. A separate event reports when it is ready.";
     StartedByApply "started_by_apply" Notice
-        "A new tree brought a child"
-        "`woodward apply` started what is new in the tree file.";
+        "An apply added a child"
+        "`woodward apply` started a child that is new in the tree file.";
     StartedByHand "started_by_hand" Notice
-        "A person started a child"
-        "What was stopped by hand or parked runs again.";
+        "An operator started a child"
+        "A child that was stopped manually or parked is running again.";
     Starting "starting" Info
-        "A start begins"
+        "A child is starting"
         "Hooks run first, then the process.";
     Starved "starved" Warning
-        "A check failed for want of the machine"
-        "The service got too little processor, memory or disk to answer in time, so it gets one grace period before the check counts: look for what takes the machine.";
+        "A health check failed on an overloaded host"
+        "The service got too little CPU, memory or I/O to respond in time, so it gets one grace period before the failure counts. Find out what is overloading the host.";
     StoppedByApply "stopped_by_apply" Notice
-        "A new tree does without a child"
-        "`woodward apply` stopped what is no longer in the tree file.";
+        "An apply removed a child"
+        "`woodward apply` stopped a child that is no longer in the tree file.";
     StoppedByHand "stopped_by_hand" Notice
-        "A person stopped a child"
-        "It stays so until somebody starts it: woodward start @WOODWARD_PATH@.";
+        "An operator stopped a child"
+        "The child stays stopped until you run: woodward start @WOODWARD_PATH@.";
     Stopping "stopping" Info
-        "A supervisor stops"
+        "A supervisor is stopping"
         "Its children are stopped in reverse order.";
     StoreAway "store_away" Warning
-        "The store of the cluster does not answer"
-        "If it does not before the time in the message is over, everything that fails over is killed on this node. Look at etcd: woodward cluster status.";
+        "etcd is not responding"
+        "If etcd does not respond within the time given in the message, all failover groups on this node are killed. To check etcd, run: woodward cluster status.";
     StoreBack "store_back" Notice
-        "The store of the cluster answers again"
-        "Groups that were killed meanwhile are started again, here or elsewhere.";
+        "etcd is responding again"
+        "Failover groups that were killed during the outage are restarted, on this node or another.";
     StoreOlder "store_older" Error
-        "The store of the cluster is older than it was"
-        "It was restored from a backup or emptied. Nothing is run by it before a person says that this was on purpose: woodward cluster confirm --etcd, on one node. If it was not, look at etcd first.";
+        "The cluster state in etcd is older than before"
+        "etcd was restored from a backup or emptied. No failover group runs until an operator confirms this. If it was intended, run on one node: woodward cluster confirm --etcd. Otherwise, check etcd first.";
     StoreRefused "store_refused" Error
-        "The store of the cluster cannot be used"
-        "It answers and refuses: a login, a permission, no room, a version. Its words are in the message; this node runs nothing of the cluster until it is mended.";
+        "etcd cannot be used"
+        "etcd rejects requests, for example because of authentication, permissions, its storage quota or its version. The message contains the error. This node runs no failover groups until the problem is fixed.";
     Stranger "stranger" Warning
-        "A message of a stranger was not obeyed"
-        "A process that belongs to no service sent what only services may send.";
+        "A notification from an unknown process was ignored"
+        "A process that does not belong to a service sent a message that only services may send.";
     Stuck "stuck" Error
-        "A killed process is not gone"
-        "It hangs in the kernel, most often on a disk or a file server that does not answer. It is not started again before it is gone.";
+        "A killed process has not exited"
+        "The process is stuck in the kernel, usually on an unresponsive disk or file server. The service is not restarted until the process has exited.";
     Suspended "suspended" Info
-        "Health is not checked for now"
-        "Something it depends on is down; that it cannot answer then says nothing about it.";
+        "Health checks are suspended"
+        "A service that it depends on is down, so a failed check would not show whether this service is healthy.";
     TermOver "term_over" Error
-        "The right of this node to run groups is over"
-        "Everything that fails over was killed here; the message says why. The node joins anew by itself as soon as the store answers.";
+        "The lease of this node has expired"
+        "All failover groups on this node were killed. The message gives the reason. The node rejoins automatically as soon as etcd responds.";
     TreeEnded "tree_ended" Notice
-        "A tree has ended"
-        "How stands in the message; after giving up, the reasons stand before it.";
+        "A tree has stopped"
+        "The message says why. If the tree gave up, the preceding events show the cause.";
     Unguarded "unguarded" Error
-        "No deadline can be held here"
-        "The keeper cannot hold the deadline of this node: what fails over does not run here. The reason is in the message.";
+        "The lease cannot be enforced on this node"
+        "The keeper cannot enforce the lease, so failover groups do not run on this node. The message gives the reason.";
     WorkerFailed "worker_failed" Error
-        "A mistake in woodward itself"
-        "A part of the daemon failed and was started again; services are not affected. Please report it with this record.";
+        "Internal error in woodward"
+        "A part of the daemon failed and was restarted. Services are not affected. Please report this bug and include this record.";
 }
 
 /// The table's row of a kind; `None`: it is not in this version.

@@ -224,14 +224,14 @@ impl LineSplitter {
         let missed = std::mem::take(&mut self.missed);
         if missed.away > 0 {
             let text = format!(
-                "woodward: {} bytes dropped: no room for them while the daemon was away\n",
+                "woodward: {} bytes dropped: no room for them while the daemon was down\n",
                 missed.away
             );
             self.pass(text.into_bytes(), 1, 0);
         }
         for (lines, why) in [
             (missed.rate, " by log_rate_limit"),
-            (missed.slow, ": what they go to is too slow"),
+            (missed.slow, ": the log destination is too slow"),
             (missed.room, ": no room for them in the run directory"),
         ] {
             if lines > 0 {

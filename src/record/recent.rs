@@ -55,7 +55,7 @@ impl Recent {
         let failed = self.file.append(lines).err().map(|unwritten| unwritten.error);
         if let (Some(error), false) = (&failed, self.failing) {
             let file = self.file.path().display();
-            tracing::error!(%file, %error, "the next daemon will not know all facts");
+            tracing::error!(%file, %error, "cannot save recent events for the next daemon");
         }
         self.failing = failed.is_some();
     }

@@ -294,7 +294,7 @@ impl Rotating {
             Ok(file) => {
                 if let Err(error) = access.give(&file, self.before.as_ref()) {
                     let file = place.display();
-                    tracing::warn!(%file, %error, "cannot give the log file its owner and mode");
+                    tracing::warn!(%file, %error, "cannot set the owner and mode of the log file");
                 }
                 Open::new(file, place)
             }
@@ -314,7 +314,7 @@ impl Rotating {
         self.again_at = 0;
         if let Err(error) = older::rotate(&open.place, self.keep, place) {
             self.again_at = open.size + (open.size / 4).max(4096);
-            tracing::warn!(file = %self.path.display(), %error, "cannot rotate the file; it grows until that can be done");
+            tracing::warn!(file = %self.path.display(), %error, "cannot rotate the file; it grows until rotation succeeds");
         }
     }
 }

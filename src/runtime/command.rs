@@ -86,7 +86,7 @@ pub(crate) async fn run(
     input: &[u8],
     within: Duration,
 ) -> Result<Ended, String> {
-    let cannot = |error: &dyn std::fmt::Display| format!("cannot make a pipe: {error}");
+    let cannot = |error: &dyn std::fmt::Display| format!("cannot create a pipe: {error}");
     let (read, write) = nix::unistd::pipe2(OFlag::O_CLOEXEC).map_err(|error| cannot(&error))?;
     fcntl(&write, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).map_err(|error| cannot(&error))?;
     let input = &input[..input.len().min(MAX_INPUT)];
@@ -117,7 +117,7 @@ pub(crate) async fn run_program(
     within: Duration,
 ) -> Result<Ended, String> {
     let until = Instant::now() + within;
-    let cannot = |error: &dyn std::fmt::Display| format!("cannot make a pipe: {error}");
+    let cannot = |error: &dyn std::fmt::Display| format!("cannot create a pipe: {error}");
     let (reader, writer) = std::io::pipe().map_err(|error| cannot(&error))?;
     let mut output = pipe::Receiver::from_owned_fd(reader.into()).map_err(|error| cannot(&error))?;
 
@@ -148,7 +148,7 @@ pub(crate) async fn run_program(
             event = events.recv() => event,
             () = sleep_until(until) => match status {
                 Some(_) => break Ok(()),
-                None => break Err("it did not end in time".to_owned()),
+                None => break Err("it did not finish in time".to_owned()),
             },
             // What it writes must never hold it up.
             length = output.read(&mut piece), if open => {

@@ -121,16 +121,16 @@ pub struct Done {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FaultError {
     /// The setting `chaos` is off.
-    #[error("cannot do harm here: this daemon does not allow chaos")]
+    #[error("cannot inject faults: chaos testing is disabled in this daemon")]
     NotAllowed,
     /// The child is not up.
-    #[error("cannot do {0} to {1}: it is not up")]
+    #[error("cannot inject {0} into {1}: it is not up")]
     NotUp(&'static str, String),
     /// Another fault of it is not over.
-    #[error("cannot do {0} to {1}: its last fault is not over")]
+    #[error("cannot inject {0} into {1}: its previous fault is still active")]
     Busy(&'static str, String),
     /// The system said no.
-    #[error("cannot do {0} to {1}: {2}")]
+    #[error("cannot inject {0} into {1}: {2}")]
     Failed(&'static str, String, String),
 }
 
@@ -185,7 +185,7 @@ impl Faults {
                 self.note(
                     path,
                     generation,
-                    "chaos: goes on; the daemon that had stopped it is no more".into(),
+                    "chaos: resumed; the daemon that had paused it has exited".into(),
                 );
             }
         }
@@ -252,12 +252,12 @@ impl Faults {
             Kind::SlowStart => {
                 self.wait_for_start(path, AtStart::Stop(time));
                 kill();
-                format!("SIGKILL to its main process, pid {pid}, and a start {} longer", span(time))
+                format!("SIGKILL to its main process, pid {pid}, and its next start is delayed by {}", span(time))
             }
             Kind::ExecFailure => {
                 self.wait_for_start(path, AtStart::Fail);
                 kill();
-                format!("SIGKILL to its main process, pid {pid}, and a start that fails")
+                format!("SIGKILL to its main process, pid {pid}, and its next start fails")
             }
             Kind::Flood => {
                 let output = self.0.record.writer(path);
@@ -303,7 +303,7 @@ impl Faults {
         if let Some(time) = stop
             && let Err(error) = self.stop(path, generation, time)
         {
-            self.note(path, generation, format!("chaos: its start is not made slow: {error}"));
+            self.note(path, generation, format!("chaos: cannot delay its start: {error}"));
         }
     }
 
@@ -341,7 +341,7 @@ impl Faults {
             faults.lock().stopped.remove(&path);
             // An entry too many only makes the next daemon send a SIGCONT that changes nothing.
             let _ = faults.keep();
-            faults.note(&path, generation, "chaos: goes on".to_owned());
+            faults.note(&path, generation, "chaos: resumed".to_owned());
         });
         Ok(())
     }

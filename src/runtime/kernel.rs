@@ -301,7 +301,7 @@ impl TurnInputs {
             Input::Apply { .. } | Input::ApplyStep(_) => TurnInputs::Other("an apply"),
             Input::ShutDown { .. } | Input::KillAll => TurnInputs::Other("the stop of everything"),
             Input::Activate { .. } | Input::Deactivate { .. } | Input::TermOver => {
-                TurnInputs::Other("a word of the cluster")
+                TurnInputs::Other("a cluster message")
             }
             #[cfg(test)]
             Input::Poison { .. } | Input::Fault { .. } => TurnInputs::Other("a fault"),
@@ -628,9 +628,9 @@ impl Kernel {
         let Some(live) = self.live.get_mut(&generation) else { return };
         live.panics += 1;
         let (worker, given_up) = (live.worker.clone(), live.panics > MAX_PANICS);
-        let then = if given_up { "given up, the generation is killed" } else { "another one goes on" };
+        let then = if given_up { "giving up and killing the service" } else { "a new task takes over" };
         let (incident, path) = (live.incident.0, &worker.child.path);
-        let text = format!("its worker failed: {why}; {then}");
+        let text = format!("internal error in the task that manages it: {why}; {then}");
         self.record.fact(FactLine::note(clock::wall(), incident, path, generation.0, "worker_failed", text));
         if given_up {
             let inbox = self.inbox.clone();
@@ -801,7 +801,7 @@ impl Kernel {
 
     fn start(&mut self, generation: Gen, path: PathId, key: Key, first: bool) {
         if let Err(error) = self.block.cover(generation) {
-            let text = format!("the number of its generation is not kept: {error}");
+            let text = format!("cannot save its generation number: {error}");
             let path = self.engine.path(path);
             self.record.fact(FactLine::note(clock::wall(), 0, &path, generation.0, "not_kept", text));
         }

@@ -93,7 +93,7 @@ pub struct Handle {
 
 /// The kernel is gone or rebuilding itself; try again.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot ask the kernel: it is stopping")]
+#[error("cannot handle the request: the daemon is stopping")]
 pub struct Closed;
 
 /// Why an instance of a template was not asked for.
@@ -132,13 +132,13 @@ pub enum ServiceActionError {
     #[error(transparent)]
     Closed(#[from] Closed),
     /// A supervisor, or nothing.
-    #[error("cannot reach {0}: it is no service")]
+    #[error("cannot signal or reload {0}: it is not a service")]
     NoWorker(String),
     /// The tree file says nothing of a reload.
     #[error("cannot reload {0}: it has no `reload`")]
     NoReload(String),
     /// No main process.
-    #[error("cannot {verb} {path}: it does not run")]
+    #[error("cannot {verb} {path}: it is not running")]
     NotRunning {
         /// `signal` or `reload`.
         verb: &'static str,

@@ -184,7 +184,7 @@ impl OwnUnit {
             return;
         }
         if let Err(why) = self.ask(&unit.words(&["stop", "--no-block"])).await {
-            say(format_args!("cannot have {unit} stopped, so systemd starts woodward again: {why}"));
+            say(format_args!("cannot stop {unit}, so systemd will restart woodward: {why}"));
         }
     }
 

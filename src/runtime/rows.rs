@@ -88,7 +88,7 @@ impl Annotations {
             }
             _ => {}
         }
-        let by = |what: &str| who.map_or(format!("{what} by hand"), |who| format!("{what} by {who}"));
+        let by = |what: &str| who.map_or(format!("{what} manually"), |who| format!("{what} by {who}"));
         let late = || match error {
             Some(error) => format!("not ready in time: {error}"),
             None => "not ready in time".to_owned(),
@@ -129,7 +129,7 @@ impl Annotations {
             What::Ended { .. } | What::Starting => return self.follow(path, fact),
             What::DraggedAlong { with } => format!("restarted with {}", leaf(&engine.path(with))),
             What::ByApply { .. } => error.unwrap_or("by apply").to_owned(),
-            What::Stuck => "killed, but not gone".to_owned(),
+            What::Stuck => "killed, but has not exited".to_owned(),
             What::Sick => error.map_or("its health check failed".to_owned(), |why| format!("health: {why}")),
             What::StoppedByHand => by("stopped"),
             What::StartedByHand => by("started"),

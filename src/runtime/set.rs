@@ -41,7 +41,7 @@ pub fn put(layer: &str, set: &Set) -> Result<String, String> {
     for id in ids {
         let children = at.entry("child").or_insert_with(|| Value::Array(Vec::new()));
         let Value::Array(children) = children else {
-            return Err("its layer has no list of children".to_owned());
+            return Err("its layer file has no list of children".to_owned());
         };
         let is = |child: &Value| child.get("id").and_then(Value::as_str) == Some(id);
         let place = children.iter().position(is).unwrap_or_else(|| {
@@ -49,7 +49,7 @@ pub fn put(layer: &str, set: &Set) -> Result<String, String> {
             children.len() - 1
         });
         let Some(Value::Table(child)) = children.get_mut(place) else {
-            return Err("its layer is no tree".to_owned());
+            return Err("its layer file is not a valid tree file".to_owned());
         };
         at = child;
     }

@@ -132,7 +132,7 @@ impl Tasks {
         match (&mut asked.0).await {
             Ok(answer) => answer,
             Err(error) if error.is_panic() => Err(format!("panicked: {}", text_of(&*error.into_panic()))),
-            Err(_) => Err("the runtime of this program is gone".to_owned()),
+            Err(_) => Err("the async runtime of this program has shut down".to_owned()),
         }
     }
 }

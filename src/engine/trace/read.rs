@@ -31,7 +31,7 @@ impl FromStr for Replay {
                     replay.events.push((Time(at), read_event(event, &mut definitions)?));
                     Ok(())
                 }),
-                [word, ..] => Err(format!("`{word}` is none of supervisor, worker, at")),
+                [word, ..] => Err(format!("`{word}` is not one of supervisor, worker, at")),
             };
             read.map_err(|problem| ReplayError { line: i + 1, problem })?;
         }
@@ -69,7 +69,7 @@ impl<'a> Keys<'a> {
 }
 
 fn number<T: FromStr>(text: &str) -> Result<T, String> {
-    text.parse().map_err(|_| format!("`{text}` is not a number that fits"))
+    text.parse().map_err(|_| format!("`{text}` is not a number in the allowed range"))
 }
 
 fn define<'a>(
@@ -164,7 +164,7 @@ fn read_exit(text: &str) -> Result<Exit, String> {
         Some(("code", n)) => Exit::Code(number(n)?),
         Some(("signal", n)) => Exit::Signal(number(n)?),
         Some(("reason", reason)) => Exit::Reason(value_of(REASONS, reason)?),
-        _ => return Err(format!("`{text}` is none of code:N, signal:N, reason:R, unknown")),
+        _ => return Err(format!("`{text}` is not one of code:N, signal:N, reason:R, unknown")),
     })
 }
 
@@ -172,7 +172,7 @@ fn read_status(text: &str) -> Result<Status, String> {
     match read_exit(text)? {
         Exit::Code(n) => Ok(Status::Code(n)),
         Exit::Signal(n) => Ok(Status::Signal(n)),
-        _ => Err(format!("`{text}` is no exit status")),
+        _ => Err(format!("`{text}` is not an exit status")),
     }
 }
 

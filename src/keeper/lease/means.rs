@@ -51,7 +51,7 @@ impl Means {
         }
         if !refused.is_empty() && !std::mem::replace(&mut self.told, true) {
             say(&format!(
-                "the keeper has no {}: on a busy machine it may kill late",
+                "the keeper has no {}: on a busy host it may kill failover groups late",
                 refused.join(" and no ")
             ));
         }

@@ -141,7 +141,7 @@ pub(crate) fn put(address: &Address, left: Duration) -> Result<(), NetError> {
     let (device, flags) = place(&kernel, address)?;
     let message = lasting(&message(address, device.index, flags), left);
     let put = kernel.ask(&message);
-    put.map(|_| ()).map_err(|why| NetError::Address { what: "put up", address: address.clone(), why })
+    put.map(|_| ()).map_err(|why| NetError::Address { what: "add", address: address.clone(), why })
 }
 
 /// What renews it.
@@ -159,7 +159,7 @@ pub(crate) fn remove(address: &Address) -> Result<(), NetError> {
         match delete(&kernel, address, one, held.iter().any(|other| one.leads(other))) {
             // It has gone by itself meanwhile.
             Err(e) if e.raw_os_error() == Some(libc::EADDRNOTAVAIL) => {}
-            Err(why) => return Err(NetError::Address { what: "take down", address: address.clone(), why }),
+            Err(why) => return Err(NetError::Address { what: "remove", address: address.clone(), why }),
             Ok(()) => {}
         }
     }

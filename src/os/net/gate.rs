@@ -82,7 +82,7 @@ impl Member {
     /// The group whose processes are below `directory`, and its addresses.
     pub fn new(directory: &Path, addresses: &[IpAddr]) -> Result<Member, NetError> {
         let found = std::fs::metadata(directory);
-        let cgroup = found.map_err(|why| NetError::Gate { what: "put a group behind", why })?.ino();
+        let cgroup = found.map_err(|why| NetError::Gate { what: "add a group to", why })?.ino();
         Ok(Member { cgroup: Some(cgroup), addresses: addresses.to_vec() })
     }
 
@@ -158,7 +158,7 @@ impl Gate {
     pub fn admit(&self, member: &Member) -> Result<(), NetError> {
         let mut batch = begin();
         self.behind(&mut batch, NEWSETELEM, member);
-        send(end(batch).bytes(), "put a group behind")
+        send(end(batch).bytes(), "add a group to")
     }
 
     /// Takes a group out from behind it.
@@ -168,7 +168,7 @@ impl Gate {
         self.behind(&mut batch, NEWSETELEM, member);
         self.behind(&mut batch, DELSETELEM, member);
         self.closed(&mut batch, member);
-        send(end(batch).bytes(), "take a group out from behind")
+        send(end(batch).bytes(), "remove a group from")
     }
 
     /// Opens it for a group, for the lifetime that is put into it; the end of it closes it.

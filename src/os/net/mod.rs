@@ -69,13 +69,13 @@ fn lasting(renewal: &Renewal, left: Duration) -> Vec<u8> {
 #[derive(Debug, thiserror::Error)]
 pub enum NetError {
     /// There is no such network interface.
-    #[error("cannot put up {0}: there is no network interface {device}", device = .0.device)]
+    #[error("cannot add {0}: there is no network interface {device}", device = .0.device)]
     NoDevice(Address),
     /// It is switched off.
-    #[error("cannot put up {0}: {device} is down", device = .0.device)]
+    #[error("cannot add {0}: {device} is down", device = .0.device)]
     DeviceDown(Address),
     /// Somebody else has put the same address up on this host.
-    #[error("cannot put up {address}: it is on {on} already, and not by us")]
+    #[error("cannot add {address}: it is already on {on}, and woodward did not add it")]
     Taken {
         /// The address.
         address: Address,
@@ -83,7 +83,7 @@ pub enum NetError {
         on: String,
     },
     /// There is no time left in which it might be up.
-    #[error("cannot put up {0}: the right to run is over")]
+    #[error("cannot add {0}: the lease has expired")]
     Over(Address),
     /// The kernel refuses.
     #[error("cannot {what} {address}: {why}")]
@@ -96,7 +96,7 @@ pub enum NetError {
         why: io::Error,
     },
     /// The network interfaces cannot be listed.
-    #[error("cannot ask the kernel for addresses: {0}")]
+    #[error("cannot query the kernel for addresses: {0}")]
     Unknown(io::Error),
     /// There is no gate.
     #[error("cannot {what} the gate: {why}")]
@@ -107,7 +107,7 @@ pub enum NetError {
         why: io::Error,
     },
     /// Groups of processes are not known to the kernel here.
-    #[error("cannot raise the gate: {0} is in no hierarchy of control groups, version 2")]
+    #[error("cannot raise the gate: {0} is not in a cgroup v2 hierarchy")]
     NoGroups(PathBuf),
 }
 
@@ -123,7 +123,7 @@ impl NetError {
         else {
             return match self {
                 NetError::Taken { .. } => Some(
-                    "a virtual address must be configured nowhere but in [failover]: take it away there (ip addr del)",
+                    "a virtual address must be configured only in [failover]: remove it from the interface (ip addr del)",
                 ),
                 NetError::DeviceDown(_) => Some("ip link set DEVICE up"),
                 _ => None,

@@ -22,7 +22,7 @@ pub fn enter(args: impl Iterator<Item = OsString>) -> ExitCode {
     let args: Vec<OsString> = args.collect();
     let number = |at: usize| args.get(at).and_then(|arg| arg.to_str()?.parse::<i32>().ok());
     let (Some(exe), Some(socket), Some(_)) = (number(0), number(1), args.get(3)) else {
-        let _ = writeln!(std::io::stderr(), "error: the stage is woodward's own");
+        let _ = writeln!(std::io::stderr(), "error: this command is for woodward's internal use");
         return ExitCode::from(FAILED);
     };
     // SAFETY: the daemon has put both there for us, and nothing else in this program knows of them.
@@ -55,7 +55,7 @@ fn go(daemon: &mut UnixStream, args: impl Iterator<Item = OsString>) -> Result<I
         check(moved).map_err(Stop::at(Step::Descriptors))?;
     }
     for group in &settings.groups_of_v1 {
-        fs::write(group, "0").map_err(Stop::own(format!("control group {}", group.display())))?;
+        fs::write(group, "0").map_err(Stop::own(format!("cgroup {}", group.display())))?;
     }
     // SAFETY: plain call.
     let keeper = unsafe { libc::getppid() };

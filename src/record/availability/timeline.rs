@@ -211,7 +211,7 @@ impl Reader {
             }
             FactKind::Backoff | FactKind::LimitExceeded | FactKind::Parked => self.settle(&fact.path),
             FactKind::AutoShutdown => {
-                let cause = because(&fact.path, "ended, and its supervisor with it");
+                let cause = because(&fact.path, "exited and shut its supervisor down");
                 self.origins.insert(fact.incident, Origin { condition: Condition::Planned, cause });
             }
             FactKind::StoppedByHand => self.planned_below(&fact.path, &origin.cause),
@@ -327,7 +327,7 @@ impl Reader {
                 track.set(gap.from, Condition::Planned, because("", "the host was down"));
             }
             (Condition::Up, Some(gap)) => {
-                let cause = because("", "not known: nobody saw its end");
+                let cause = because("", "unknown: its exit was not observed");
                 track.set(gap.from, Condition::Unknown, cause.clone());
                 track.set(self.begin, Condition::Down, cause);
             }
@@ -346,7 +346,7 @@ impl Reader {
         match gap {
             // Another one than was known: its start was not written down any more.
             Some(gap) if track.generation != fact.generation && track.condition == Condition::Up => {
-                track.set(gap.from, Condition::Unknown, because("", "not known: nobody saw its end"));
+                track.set(gap.from, Condition::Unknown, because("", "unknown: its exit was not observed"));
                 track.set(at, Condition::Up, nothing);
             }
             _ if track.condition == Condition::Absent => track.set(at, Condition::Up, nothing),
@@ -443,7 +443,7 @@ impl Reader {
         let mut spans = HashMap::new();
         let supervisors: HashSet<&str> =
             self.order.iter().filter_map(|path| path.rsplit_once('/')).map(|(above, _)| above).collect();
-        let unseen = because("", "no daemon runs");
+        let unseen = because("", "no daemon is running");
         for (path, mut track) in std::mem::take(&mut self.tracks) {
             if track.supervisor || supervisors.contains(path.as_str()) {
                 continue;
@@ -480,7 +480,7 @@ fn fate(ended: &FactLine) -> String {
         (Some("sick"), _) => "its health check failed".to_owned(),
         (Some("not_ready"), _) => "not ready in time".to_owned(),
         (_, Some(_)) => format!("killed by {exit}"),
-        _ if exit == "not known" => "not known: nobody saw its end".to_owned(),
+        _ if exit == "not known" => "unknown: its exit was not observed".to_owned(),
         _ => exit.to_owned(),
     }
 }

@@ -20,7 +20,7 @@ pub(super) fn answer(known: &Known<'_>, chain: &Chain<'_>) -> String {
         let calm = row.state == State::Up && row.restarts == 0;
         if calm && chain.own().all(|fact| !fact.is(FactKind::Ended)) && chain.started_again().is_empty() {
             if chain.own().any(|fact| fact.is(FactKind::Adopted)) {
-                return format!("{path} was found running by this daemon and has not been restarted since");
+                return format!("{path} was already running when this daemon started and has not been restarted since");
             }
             let root = parent(path).map(|_| path.split('/').next().unwrap_or(path));
             let with = match chain.own().any(|fact| fact.is(FactKind::StartedByApply)) {
@@ -39,7 +39,7 @@ pub(super) fn answer(known: &Known<'_>, chain: &Chain<'_>) -> String {
     let happened = happened(chain);
     let because = because(chain, cause).map(|because| format!(" {because}")).unwrap_or_default();
     let background = match chain.own().any(|fact| fact.is(FactKind::BackgroundKilled)) {
-        true => "; what it had left in the background was killed",
+        true => "; its background processes were killed",
         false => "",
     };
     format!("{path} {happened}{because}{background}")
@@ -59,7 +59,7 @@ fn not_happened(known: &Known<'_>, row: &Row) -> Option<String> {
             Some(match busy {
                 Some(other) => {
                     format!(
-                        "is not started: it is the turn of {}, which is {}",
+                        "is not started: it comes after {}, which is {}",
                         other.path,
                         word(other.state)
                     )
@@ -106,7 +106,7 @@ fn happened(chain: &Chain<'_>) -> String {
     let Some(last) = last else {
         // Something happened below it.
         return match chain.started_again().as_slice() {
-            [] => "has been told of a crash".to_owned(),
+            [] => "was notified of a crash".to_owned(),
             names => format!("restarted {}", some(names)),
         };
     };
@@ -114,20 +114,20 @@ fn happened(chain: &Chain<'_>) -> String {
         FactKind::Ready | FactKind::Started | FactKind::StartedByHand if again => "was restarted",
         FactKind::Ready | FactKind::Started | FactKind::StartedByHand => "was started",
         FactKind::Starting | FactKind::DraggedAlong => "is being started",
-        FactKind::Done => "did its work",
+        FactKind::Done => "completed",
         FactKind::Declined => "declined to start",
         FactKind::Ended if last.flag("asked") => "was stopped",
-        FactKind::Ended => "ended and is not restarted",
+        FactKind::Ended => "exited and is not restarted",
         FactKind::Sick | FactKind::Asked | FactKind::Killed | FactKind::Stopping => "is being stopped",
-        FactKind::Stuck => "was killed but is not gone",
+        FactKind::Stuck => "was killed but has not exited",
         FactKind::StartFailed => "could not be started",
-        FactKind::Backoff => "waits for its restart",
+        FactKind::Backoff => "is waiting to restart",
         FactKind::Parked => "is parked",
         FactKind::Held => "is held",
         FactKind::Released => "was released",
         FactKind::StoppedByHand => "was stopped",
         FactKind::TreeEnded => "ended",
-        _ => return format!("is as it is: {}", last.text),
+        _ => return format!("last reported: {}", last.text),
     }
     .to_owned()
 }
@@ -154,22 +154,25 @@ fn because(chain: &Chain<'_>, cause: &FactLine) -> Option<String> {
         _ => return None,
     };
     let limit = chain.own().any(|fact| fact.is(FactKind::LimitExceeded));
-    let limit = if limit { ", once more than its limit allows" } else { "" };
+    let limit = if limit { ", which exceeded its restart limit" } else { "" };
     Some(format!("because {whom} {fate}{limit}"))
 }
 
-/// How something ended: `was killed`, `ended with exit 1`.
+/// How something ended: `was killed`, `exited with code 1`.
 fn fate(ended: &FactLine) -> String {
     let exit = ended.word("exit").unwrap_or("not known");
     if let Some(cause) = ended.word("error").filter(|_| ended.is(FactKind::Ended)) {
-        return format!("ended ({cause})");
+        return format!("exited ({cause})");
     }
     match (exit, ended.flag("asked")) {
         (_, true) => "was stopped".to_owned(),
         ("SIGKILL", _) => "was killed".to_owned(),
-        ("not known", _) => "ended while nobody was watching: status unknown".to_owned(),
-        (signal, _) if ended.number("exit_signal").is_some() => format!("was ended by {signal}"),
-        (exit, _) => format!("ended with {exit}"),
+        ("not known", _) => "exited unobserved: status unknown".to_owned(),
+        (signal, _) if ended.number("exit_signal").is_some() => format!("was killed by {signal}"),
+        (exit, _) => match exit.strip_prefix("exit ") {
+            Some(code) => format!("exited with code {code}"),
+            None => format!("ended with {exit}"),
+        },
     }
 }
 

@@ -243,11 +243,11 @@ impl<'a> Chain<'a> {
         match names.as_slice() {
             [] => match restart.number("others").unwrap_or(0) {
                 0 => String::new(),
-                1 => "1 more goes too".to_owned(),
-                n => format!("{n} more go too"),
+                1 => "also restarts 1 sibling".to_owned(),
+                n => format!("also restarts {n} siblings"),
             },
-            [one] => format!("{one} goes too"),
-            names => format!("{} go too", some(names)),
+            [one] => format!("also restarts {one}"),
+            names => format!("also restarts {}", some(names)),
         }
     }
 

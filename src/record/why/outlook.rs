@@ -24,8 +24,8 @@ pub(super) fn now(known: &Known<'_>) -> Option<String> {
     }
     if let Some(left) = left(known, row) {
         let what = match row.state {
-            State::Starting => "given up in",
-            _ => "again in",
+            State::Starting => "times out in",
+            _ => "next start in",
         };
         text.push_str(&format!("; {what} {left}"));
     }
@@ -71,15 +71,15 @@ pub(super) fn next(known: &Known<'_>, chain: &Chain<'_>) -> Option<String> {
 fn then(known: &Known<'_>, row: &Row, limit: &Limit) -> String {
     match (limit.exhausted, parent(&row.path)) {
         (Some(Exhausted::Park), _) => "is parked".to_owned(),
-        (Some(Exhausted::Failover), _) => "gives up: another node shall have the tree".to_owned(),
-        (Some(Exhausted::Reboot), _) => "gives up: the machine is rebooted".to_owned(),
-        (Some(Exhausted::Exit), _) | (_, None) => "gives up: the tree ends".to_owned(),
+        (Some(Exhausted::Failover), _) => "gives up: the tree fails over to another node".to_owned(),
+        (Some(Exhausted::Reboot), _) => "gives up: the host is rebooted".to_owned(),
+        (Some(Exhausted::Exit), _) | (_, None) => "gives up: the tree stops".to_owned(),
         (_, Some(_)) if row.kind != Kind::Supervisor => "gives up".to_owned(),
         (_, Some(above)) => {
             let Some(above) = known.row(above) else { return "gives up".to_owned() };
             let counts = above.limit.map(|limit| {
                 let period = span(Duration::from_secs(limit.period.into()));
-                format!(", which counts there ({} of {} in {period})", limit.used, limit.intensity)
+                format!(", which counts toward that limit ({} of {} in {period})", limit.used, limit.intensity)
             });
             let counts = counts.unwrap_or_default();
             format!("gives up: {} restarts it{counts}{}", leaf(&above.path), stay(known, above, row))

@@ -24,7 +24,7 @@ impl Why {
         }
         if let Some(last) = self.lines.first() {
             let of = &last.path;
-            let title = format!("last lines of {} before its end (woodward logs {of}):", leaf(of));
+            let title = format!("last lines of {} before it exited (woodward logs {of}):", leaf(of));
             wrap(&mut out, "", 0, &title);
             for line in &self.lines {
                 out.push_str(&format!(

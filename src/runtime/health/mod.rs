@@ -42,7 +42,7 @@ use watch::{Moment, Todo, Watch};
 pub(crate) const LATE_AFTER: Duration = Duration::from_secs(1);
 
 /// Why one hangs that says so itself.
-pub(super) const TRIGGERED: &str = "it said WATCHDOG=trigger";
+pub(super) const TRIGGERED: &str = "it sent WATCHDOG=trigger";
 
 /// What a service says of its own liveness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -198,7 +198,7 @@ impl HealthMonitor {
             Err(NotReady { why, is_unasked: true }) => {
                 watched.watch.unasked(n, clock::now());
                 self.schedule.set(worker.generation, at, Some(watched.watch.next()));
-                watched.not_well(&hide(&watched.secrets, &format!("not asked: {why}")));
+                watched.not_well(&hide(&watched.secrets, &format!("not checked: {why}")));
                 return Vec::new();
             }
             answer => answer.map_err(|why| why.why),
@@ -270,13 +270,13 @@ impl HealthMonitor {
                 Todo::Suspended => {
                     let whom = down.map(|id| engine.path(id)).unwrap_or_default();
                     watched.record_of_health.change(|health| health.waits_for = Some(whom.clone()));
-                    let text = format!("health is not asked while {whom} is not up");
+                    let text = format!("health checks are suspended while {whom} is not up");
                     watched.waited_for = whom;
                     outcomes.push(Outcome::Fact("suspended", text));
                 }
                 Todo::Resumed => {
                     watched.record_of_health.change(|health| health.waits_for = None);
-                    let text = format!("health is asked again: {} is up", watched.waited_for);
+                    let text = format!("health checks resumed: {} is up", watched.waited_for);
                     outcomes.push(Outcome::Fact("resumed", text));
                 }
                 Todo::Starved(figures) => {

@@ -34,19 +34,19 @@ pub(super) fn starved(pressure: Pressure, since: Duration) -> Option<String> {
         Pressure::Stall { source, cpu, io, memory } => {
             let (whose, cpu_at, io_at, memory_at) = match source {
                 Source::Group => ("of the last 10s it", 60.0, 60.0, 40.0),
-                Source::Machine => ("of the last 10s the machine", 90.0, 60.0, 40.0),
+                Source::Machine => ("of the last 10s the host", 90.0, 60.0, 40.0),
             };
             let seen = 1.0 - (-(since.as_secs_f64() - UPDATES).max(UPDATES) / DECAY).exp();
             let all = [
-                ("for a processor", cpu, cpu_at),
-                ("for a disk", io, io_at),
+                ("for CPU", cpu, cpu_at),
+                ("for I/O", io, io_at),
                 ("for memory", memory, memory_at),
             ];
             let worst = all.into_iter().filter(|(_, share, at)| *share >= at * seen);
             let worst = worst.max_by(|(_, a, at_a), (_, b, at_b)| (a / at_a).total_cmp(&(b / at_b)));
             worst.map(|(what, share, _)| format!("{share:.0}% {whose} waited {what}"))
         }
-        Pressure::Load(load) if load >= LOAD => Some(format!("{load:.1} runnable tasks per processor")),
+        Pressure::Load(load) if load >= LOAD => Some(format!("{load:.1} runnable tasks per CPU")),
         Pressure::Load(_) | Pressure::Unknown => None,
     }
 }

@@ -240,7 +240,7 @@ impl Watch {
         todo.push(Todo::Missed(why));
         if moment.late && !self.graced {
             (self.graced, self.missed) = (true, 0);
-            todo.push(Todo::Starved("woodward itself did not run when the answer was due".to_owned()));
+            todo.push(Todo::Starved("woodward itself was not running when the response was due".to_owned()));
             return todo;
         }
         self.missed += 1;

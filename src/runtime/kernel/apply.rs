@@ -53,7 +53,7 @@ impl Kernel {
             return Err(Refused::Closed);
         }
         if self.is_group(&id) != plan.failover.is_some() {
-            let why = "a tree does not get or lose its [failover] while it is run";
+            let why = "[failover] cannot be added to or removed from a running tree";
             return Err(Refused::Broken(format!("cannot apply {id}: {why}; nothing was changed")));
         }
         let instances = self.instances_of(&plan, purpose)?;
@@ -199,7 +199,7 @@ impl Kernel {
             let mut applied = (*self.applied.load_full()).clone();
             applied.outdate(&path, generation.0);
             if let Err(error) = applied.keep() {
-                let text = format!("that it runs by an earlier plan is not kept: {error}");
+                let text = format!("cannot record that it still runs with its previous configuration: {error}");
                 let fact = FactLine::note(clock::wall(), 0, &path, generation.0, "not_kept", text);
                 self.record.fact(fact);
             }

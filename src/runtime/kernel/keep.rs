@@ -193,7 +193,7 @@ impl Kernel {
             Ok(true) => {
                 // What has failed before may have been the whole disk.
                 let _ = self.applied.load().keep();
-                let text = "what the next daemon must know is written down again".to_owned();
+                let text = "the run state is being saved again".to_owned();
                 self.record.fact(FactLine::note(clock::wall(), 0, "", 0, "kept_again", text));
             }
             Err(error) => self.say_if_lost(Err(error)),
@@ -224,7 +224,7 @@ impl Kernel {
 
     fn say_if_lost(&self, written: io::Result<()>) {
         if let Err(error) = written {
-            let text = format!("what the next daemon must know is not written down: {error}");
+            let text = format!("cannot save the run state: {error}");
             self.record.fact(FactLine::note(clock::wall(), 0, "", 0, "not_kept", text));
         }
     }

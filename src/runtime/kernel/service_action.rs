@@ -147,7 +147,7 @@ impl Kernel {
         }
         let name = format::signal(number);
         fact(if verb == "reload" {
-            format!("told to reload{by}: {name}")
+            format!("reload requested{by}: {name}")
         } else {
             format!("sent {name}{by}")
         });

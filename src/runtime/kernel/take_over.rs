@@ -70,7 +70,7 @@ impl Kernel {
                 match self.make_again(&path, &kept.arguments) {
                     Ok(made) => key = made,
                     Err(why) => {
-                        let text = format!("cannot make this instance again: {why}");
+                        let text = format!("cannot recreate this instance: {why}");
                         self.record.fact(FactLine::note(clock::wall(), 0, &path, 0, "not_kept", text));
                         continue;
                     }
@@ -85,7 +85,7 @@ impl Kernel {
     /// An instance of a pool, from its arguments.
     fn make_again(&mut self, path: &str, arguments: &[(String, String)]) -> Result<Option<Key>, String> {
         let pool = path.rsplit_once('/').map_or("", |(pool, _)| pool);
-        let (template, plan) = self.table.template(pool).ok_or("it has no template any more")?;
+        let (template, plan) = self.table.template(pool).ok_or("its template no longer exists")?;
         let plan = tree::instantiate(&plan, arguments)?;
         Ok(self.table.add_instance(template, plan, arguments.to_vec()))
     }
@@ -227,8 +227,8 @@ impl Kernel {
         os.adopt(&path, generation, KillMode::Mixed, Box::new(sink));
         os.signal(&path, generation, Role::Main, libc::SIGTERM, Scope::All);
         let text = match self.is_away(root(&path)) {
-            true => "stopped: its right to run here is over".to_owned(),
-            false => "stopped: it is in no tree any more".to_owned(),
+            true => "stopped: the lease of this node has expired".to_owned(),
+            false => "stopped: it is no longer in any tree".to_owned(),
         };
         self.record.fact(FactLine::note(clock::wall(), 0, &path, generation, "evicted", text));
         let within = self.evict_within;
@@ -250,12 +250,12 @@ impl Kernel {
             self.panics.push_back(now);
             self.panics.retain(|&at| now.since(at) < PANIC_PERIOD);
             if self.panics.len() >= MAX_PANICS {
-                self.note_poison(&why, "again and again: the daemon ends, the next one goes on");
+                self.note_poison(&why, "repeated failures: the daemon exits and a new daemon takes over");
                 self.record.keep();
                 self.inbox.close();
                 return Err(why.into());
             }
-            self.note_poison(&why, "the kernel goes on without it");
+            self.note_poison(&why, "the daemon skips it and continues");
             match catch_unwind(AssertUnwindSafe(|| self.rebuild())) {
                 Ok(()) => return Ok(()),
                 Err(again) => panic = again,
@@ -270,11 +270,11 @@ impl Kernel {
             TurnInputs::WorkerEvent(generation) => {
                 let live = self.live.get(generation);
                 let path = live.map_or_else(String::new, |live| live.worker.child.path.to_string());
-                (path, *generation, "what its worker said")
+                (path, *generation, "a service event")
             }
             TurnInputs::Other(what) => (String::new(), Gen(0), *what),
         };
-        let text = format!("the kernel failed at {what}: {why}; {then}");
+        let text = format!("internal error while handling {what}: {why}; {then}");
         self.record.fact(FactLine::note(clock::wall(), 0, &path, generation.0, "kernel_failed", text));
     }
 

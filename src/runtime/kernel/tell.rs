@@ -35,10 +35,10 @@ fn leftovers(fact: &Fact, line: &FactLine, who: &str) -> FactLine {
     );
     if normal {
         let text =
-            format!("killed what it left in the background: {who}; a daemon has to stay in the foreground");
+            format!("killed its background processes: {who}; a service must stay in the foreground");
         return FactLine::note(at, incident, path, generation, "background_killed", text);
     }
-    let text = format!("killed what was left of it: {who}");
+    let text = format!("killed its remaining processes: {who}");
     FactLine::note(at, incident, path, generation, "leftovers_killed", text)
 }
 

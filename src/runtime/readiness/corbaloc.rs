@@ -79,7 +79,7 @@ async fn locate(address: &str, key: &[u8]) -> std::io::Result<u32> {
     if &header[..4] != b"GIOP" || header[7] != LOCATE_REPLY || !(8..=MAX_ANSWER).contains(&size) {
         return Err(std::io::Error::new(
             std::io::ErrorKind::InvalidData,
-            "the answer is not a GIOP LocateReply",
+            "the response is not a GIOP LocateReply",
         ));
     }
     // The id of the request and the status; what follows only matters to who wants to call the object.

@@ -102,7 +102,7 @@ impl FileStamp {
 pub(crate) async fn file(path: &Path, before: FileStamp, contains: Option<&str>) -> Result<(), NotReady> {
     let now = FileStamp::of(path).await;
     if now == FileStamp::NOTHING {
-        return Err(NotReady::new(format!("{}: not there", path.display())));
+        return Err(NotReady::new(format!("{}: does not exist", path.display())));
     }
     if now == before {
         return Err(NotReady::new(format!("{}: not written since the start", path.display())));

@@ -172,7 +172,7 @@ impl Response {
 }
 
 fn not_http() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "the answer is not HTTP")
+    io::Error::new(io::ErrorKind::InvalidData, "the response is not HTTP")
 }
 
 #[cfg(test)]

@@ -51,8 +51,8 @@ impl NotReady {
         match error.kind() {
             _ if is_lack(error) => NotReady { why: format!("{what}: {error}"), is_unasked: true },
             ConnectionRefused => NotReady::new(format!("{what}: connection refused")),
-            NotFound => NotReady::new(format!("{what}: not there")),
-            UnexpectedEof => NotReady::new(format!("{what}: closed without an answer")),
+            NotFound => NotReady::new(format!("{what}: does not exist")),
+            UnexpectedEof => NotReady::new(format!("{what}: closed without a response")),
             _ => NotReady::new(format!("{what}: {error}")),
         }
     }

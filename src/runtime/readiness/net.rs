@@ -44,7 +44,7 @@ async fn dial(address: &str) -> io::Result<TcpStream> {
     let hosts = || std::fs::read_to_string("/etc/hosts").unwrap_or_default();
     match address.parse().ok().or_else(|| named(address, &hosts())) {
         Some(address) => TcpStream::connect::<std::net::SocketAddr>(address).await,
-        None => Err(io::Error::other("not a number, and no such name in /etc/hosts (small build)")),
+        None => Err(io::Error::other("not an IP address, and no such name in /etc/hosts (small build)")),
     }
 }
 

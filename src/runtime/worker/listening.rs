@@ -140,7 +140,7 @@ impl WorkerState {
         if !told {
             self.say(WorkerEvent::Started);
         }
-        self.say(WorkerEvent::Status("listens, starts at the first connection".to_owned()));
+        self.say(WorkerEvent::Status("listening, starts on the first connection".to_owned()));
         let worker = Arc::downgrade(self);
         let waits = Waits::at(sockets, move || {
             if let Some(worker) = worker.upgrade() {
@@ -175,7 +175,7 @@ impl WorkerState {
         log.begin_again();
         log.lazy = Lazy { told: true, ..Lazy::default() };
         drop(log);
-        self.say(WorkerEvent::Note("rests", "exited normally, listens again".to_owned()));
+        self.say(WorkerEvent::Note("rests", "exited normally, listening again".to_owned()));
         true
     }
 }

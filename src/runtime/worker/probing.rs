@@ -78,10 +78,10 @@ pub(in crate::runtime) async fn ask_once(worker: &Arc<WorkerState>, probe: &Prob
         _ => match readiness::ask(probe).await {
             // The kernel accepts for who listens, until the queue is full.
             Some(Ok(())) if matches!(probe, Probe::Tcp(_) | Probe::Unix(_)) && worker.is_suspended() => {
-                Err(NotReady::new("the process is stopped, only the kernel answers".to_owned()))
+                Err(NotReady::new("the process is stopped; only the kernel accepts connections".to_owned()))
             }
             Some(answer) => answer,
-            None => Err(NotReady::new("it cannot be asked again".to_owned())),
+            None => Err(NotReady::new("this probe cannot be repeated".to_owned())),
         },
     }
 }
@@ -108,7 +108,7 @@ pub(in crate::runtime) async fn run_once(
 ) -> Result<(), NotReady> {
     let _turn = worker.reloading().lock().await;
     if !worker.is_launched() {
-        return Err(NotReady::new("it has ended meanwhile".to_owned()));
+        return Err(NotReady::new("the process has exited".to_owned()));
     }
     let name = container::inside(command).first().map_or("", String::as_str);
     limited(name, run(worker, command, additions, worker.log_pipe())).await
@@ -118,7 +118,7 @@ pub(in crate::runtime) async fn run_once(
 async fn limited(name: &str, run: impl Future<Output = Result<(), NotReady>>) -> Result<(), NotReady> {
     tokio::time::timeout(HOOK_TIMEOUT, run).await.unwrap_or_else(|_| {
         let within = durations::show(HOOK_TIMEOUT);
-        Err(NotReady::new(format!("{name}: not done within {within}, killed")))
+        Err(NotReady::new(format!("{name}: not finished within {within}, killed")))
     })
 }
 
@@ -151,7 +151,7 @@ async fn run(
         Ok(Ok(Exit::Code(0))) => Ok(()),
         Ok(Ok(exit)) => Err(NotReady::new(format!("{name}: {}", format::exit(exit)))),
         Ok(Err(why)) => Err(why),
-        Err(_) => Err(NotReady::new(format!("{name}: nobody saw how it ended"))),
+        Err(_) => Err(NotReady::new(format!("{name}: exit status unknown"))),
     }
 }
 

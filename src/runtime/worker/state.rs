@@ -296,7 +296,7 @@ impl WorkerState {
             log.lazy.told = true;
         }
         if let Err(error) = worker.context.os.limit(&worker.child.path, &worker.child.plan.resources) {
-            worker.say(WorkerEvent::Note("limits_missing", format!("its limits do not hold: {error}")));
+            worker.say(WorkerEvent::Note("limits_missing", format!("cannot enforce its limits: {error}")));
         }
         worker.record_hooks(0);
         // Somebody may have been killed while no daemon was there.
@@ -338,7 +338,7 @@ impl WorkerState {
     pub(in crate::runtime) fn limit_anew(&self) {
         let resources = &self.plan().resources;
         if let Err(error) = self.context.os.limit_anew(&self.child.path, self.generation.0, resources) {
-            self.say(WorkerEvent::Note("limits_missing", format!("its new limits do not hold: {error}")));
+            self.say(WorkerEvent::Note("limits_missing", format!("cannot enforce its new limits: {error}")));
         }
         let starved = self.starved();
         let mut log = self.lock();

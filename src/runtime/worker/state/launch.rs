@@ -105,13 +105,13 @@ impl WorkerState {
         Box::new(move |event| {
             if let ProcessEvent::Started { pid } = event {
                 if worker.pid().is_some_and(|former| former != pid) {
-                    let text = format!("pid {pid} is its main process now, by its own word");
+                    let text = format!("pid {pid} is its main process now, as reported by the service");
                     worker.say(WorkerEvent::MainProcess(text));
                 } else {
                     worker.context.faults.started(&worker.child.path, worker.generation.0);
                 }
                 if let Some(keys) = worker.context.os.missing_limits(&worker.child.path) {
-                    let text = format!("without {}: this host has no control group for it", keys.join(", "));
+                    let text = format!("without {}: this host has no cgroup controller for it", keys.join(", "));
                     worker.say(WorkerEvent::Note("limits_missing", text));
                 }
             }
@@ -246,7 +246,7 @@ impl WorkerState {
     /// Another process is the main one from now on, by the service's own word.
     fn follow(&self, pid: i32) {
         if self.pid() != Some(pid) && !self.context.os.follow(&self.child.path, self.generation.0, pid) {
-            let text = format!("MAINPID={pid} is not followed: that is no process of it");
+            let text = format!("MAINPID={pid} is ignored: the process does not belong to this service");
             self.say(WorkerEvent::MainProcess(text));
         }
     }
@@ -264,12 +264,12 @@ impl WorkerState {
         let more = now.zip(before).is_some_and(|(now, before)| now > before);
         let Some(max) = self.plan().resources.memory_max.filter(|_| more) else { return };
         let max = units::show_size(max);
-        self.say(WorkerEvent::Note("out_of_memory", format!("killed for memory: memory_max is {max}")));
+        self.say(WorkerEvent::Note("out_of_memory", format!("killed for exceeding its memory limit: memory_max is {max}")));
         self.say(WorkerEvent::Cause(match exit {
             Exit::Signal(libc::SIGKILL) => {
                 format!("killed by the kernel: out of memory, memory_max {max}")
             }
-            _ => format!("after the kernel killed a process of it: out of memory, memory_max {max}"),
+            _ => format!("after the kernel killed one of its processes: out of memory, memory_max {max}"),
         }));
     }
 
