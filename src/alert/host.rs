@@ -308,7 +308,7 @@ mod tests {
             assert_eq!(event(&fact(at, "t/b", "sick", "no answer")), None);
         }
         let sick = event(&fact(3, "t/b", "sick", "no answer"));
-        assert_eq!(sick.as_deref(), Some("t/b has failed its checks 3 times: no answer"));
+        assert_eq!(sick.as_deref(), Some("t/b has failed its health check 3 times: no answer"));
         let end = |how: &str| fact(5, "t", "tree_ended", "tree ended: it gave up").with("how", how);
         assert_eq!(event(&end("stopped")), None);
         assert_eq!(event(&end("gave_up")).as_deref(), Some("t gave up: it gave up"));
@@ -339,12 +339,12 @@ mod tests {
         };
         let (record, _, events) = begin();
         assert_eq!(events, [""; 0]);
-        record.fact(fact(clock::wall(), "t/a", "parked", "parked, again in 5m"));
+        record.fact(fact(clock::wall(), "t/a", "parked", "parked, next retry in 5m"));
         record.keep();
         // It dies.
         drop(record);
         let (record, mut gathered, events) = begin();
-        assert_eq!(events, ["t/a is parked: parked, again in 5m"]);
+        assert_eq!(events, ["t/a is parked: parked, next retry in 5m"]);
         record.set_told(gathered.heard);
         assert!(gathered.event(&fact(clock::wall(), "t/a", "ready", "ready")).is_some(), "it is up again");
         assert_eq!(begin().2, [""; 0]);

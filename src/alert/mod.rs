@@ -373,7 +373,10 @@ impl Transport {
     }
 
     /// `reached`: who needs it no more, if it is tried again.
-    #[cfg_attr(not(feature = "smtp"), allow(unused_variables, reason = "only SMTP delivers to each recipient separately"))]
+    #[cfg_attr(
+        not(feature = "smtp"),
+        allow(unused_variables, reason = "only SMTP delivers to each recipient separately")
+    )]
     async fn carry(&self, notification: &Notification, reached: &mut Vec<String>) -> Result<(), Miss> {
         match self {
             Transport::Sendmail(os, me) => {

@@ -136,7 +136,7 @@ async fn an_agent_that_hangs_lies_or_is_not_there_has_failed_and_tells_no_secret
             break;
         }
     }
-    assert!(why.contains("hangs: action=off: it did not end in time"), "{why}");
+    assert!(why.contains("hangs: action=off: it did not finish in time"), "{why}");
     assert!(why.contains("lies: it says that the node was switched off, and that it is on"), "{why}");
     assert!(
         why.contains("tells: action=off: exit 3: action=off passwd=*** plug=h2 nodename=h2")

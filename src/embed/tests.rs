@@ -317,7 +317,7 @@ async fn children_are_steered_added_and_removed_while_it_runs() {
     running.start_child("t/s", Supervisor::new("more").child(patient("one"))).await.unwrap();
     running.restart("t/s/more/one").await.unwrap();
     let twice = running.start_child("t/s", patient("service")).await.unwrap_err().to_string();
-    assert_eq!(twice, "cannot start t/s/service: it runs already");
+    assert_eq!(twice, "cannot start t/s/service: it is already running");
     let missing = running.start_child("t/s", Service::new("bad", ["no-such-program"])).await.unwrap_err();
     assert!(missing.to_string().starts_with("cannot start t/s/bad: no-such-program: not found"), "{missing}");
     running.remove_child("t/s/service").await.unwrap();

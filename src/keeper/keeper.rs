@@ -227,7 +227,9 @@ impl Keeper {
                     say(&format!("the previous keeper has died: {text}"));
                 }
             }
-            Err(e) => say(&format!("cannot save the process table, so services cannot be adopted if the keeper dies: {e}")),
+            Err(e) => say(&format!(
+                "cannot save the process table, so services cannot be adopted if the keeper dies: {e}"
+            )),
         }
         if handed.is_none() {
             keeper.compare_store(&stored);

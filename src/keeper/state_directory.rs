@@ -91,7 +91,8 @@ impl Keeper {
         }
         // What lies there is nobody's: a backup, say.
         let _ = fs::remove_file(Tab::place(state));
-        let (tab, _) = Tab::open(state).map_err(|e| format!("cannot save the process table in {}: {e}", state.display()))?;
+        let (tab, _) = Tab::open(state)
+            .map_err(|e| format!("cannot save the process table in {}: {e}", state.display()))?;
         self.table.note_all(tab);
         if let Life::Alive { pid, pidfd, .. } = &self.daemon.life
             && let Some(stat) = Stat::of(*pid)

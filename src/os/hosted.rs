@@ -141,7 +141,9 @@ fn library() -> io::Result<Option<PathBuf>> {
     };
     match own == program {
         true => Ok(None),
-        false if secure != 0 => Err(io::Error::other("LD_PRELOAD does not work for a setuid, setgid or file-capability program")),
+        false if secure != 0 => {
+            Err(io::Error::other("LD_PRELOAD does not work for a setuid, setgid or file-capability program"))
+        }
         false => std::fs::canonicalize(file).map(Some),
     }
 }

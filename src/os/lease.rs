@@ -205,7 +205,9 @@ impl LeaseError {
             LeaseError::Group { why, .. } if why.kind() == io::ErrorKind::NotFound => {
                 Some("failover needs cgroup.kill: Linux 5.14 or later")
             }
-            LeaseError::Full(_) => Some("move or stop other groups first, then run `woodward cluster forgive` for this group"),
+            LeaseError::Full(_) => {
+                Some("move or stop other groups first, then run `woodward cluster forgive` for this group")
+            }
             LeaseError::Watchdog { why, .. } if why.raw_os_error() == Some(libc::EBUSY) => {
                 Some("stop the other program that is using the watchdog")
             }

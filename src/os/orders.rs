@@ -170,7 +170,9 @@ impl Client {
             let exe = exe.ok_or_else(|| {
                 step(
                     "stage",
-                    io::Error::other("not available in a dynamically loaded library: link it into the program"),
+                    io::Error::other(
+                        "not available in a dynamically loaded library: link it into the program",
+                    ),
                 )
             })?;
             let free = descriptors.iter().map(|&(number, _)| number + 1).max().unwrap_or(3);

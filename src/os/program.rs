@@ -401,7 +401,7 @@ mod tests {
         for (text, expected) in [
             ("#!/bin/sh -e\necho", "/bin/sh"),
             ("#! /usr/bin/env python3\r\n", "/usr/bin/env"),
-            ("#!/bin/sh\r\necho\r\n", "/bin/sh\\r (the file has the line ends of Windows)"),
+            ("#!/bin/sh\r\necho\r\n", "/bin/sh\\r (the file has Windows line endings)"),
         ] {
             fs::write(&script, text).expect("written");
             assert_eq!(interpreter(&script).as_deref(), Some(expected));

@@ -224,7 +224,7 @@ async fn what_cannot_be_started_is_told_with_its_reason() {
     check(&|p| command(p, "no-such-program"), absent).await;
     check(&|p| command(p, "/no/such"), "/no/such: not found in /no").await;
     check(&|p| command(p, &plain), &format!("{plain}: not executable")).await;
-    let interpreter = format!("{orphaned}: its interpreter /no/such/interpreter is not found");
+    let interpreter = format!("{orphaned}: its interpreter /no/such/interpreter was not found");
     check(&|p| command(p, &orphaned), &interpreter).await;
     check(&|p| command(p, &binary), &format!("{binary}: Exec format error (os error 8)")).await;
     let directory = "working directory /no/such: No such file or directory (os error 2)";
@@ -455,7 +455,7 @@ async fn who_is_killed_before_its_first_instruction_is_started_once_more_unless_
         until(|| !group.processes().is_empty()).await;
         if by_woodward {
             bed.os.kill(path, 1);
-            assert!(events.failed().await.to_string().contains("killed before it began"));
+            assert!(events.failed().await.to_string().contains("killed before it started"));
         } else {
             set(&group, "cgroup.kill", "1");
             until(|| group.processes().is_empty()).await;
@@ -619,7 +619,7 @@ async fn an_older_generation_is_refused() {
     bed.os.kill("t/a", 5);
     first.emptied().await;
     let error = bed.launch(program("t/a", &["true"]), 4).failed().await;
-    assert_eq!(error.to_string(), "start: another generation is still there");
+    assert_eq!(error.to_string(), "start: a previous generation is still running");
 }
 
 #[tokio::test]

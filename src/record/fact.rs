@@ -170,7 +170,7 @@ impl FactLine {
     /// `by ana: "mirror is being moved"`: the person who wanted it, and why, if that was said.
     pub fn by_whom(&self) -> String {
         let who = |by: &str| Who { by: by.to_owned(), text: self.word("text").map(str::to_owned) };
-        self.word("by").map_or_else(|| "manually".to_owned(), |by| format!("by {}", who(by)))
+        self.word("by").map_or_else(|| "by an operator".to_owned(), |by| format!("by {}", who(by)))
     }
 
     /// A field that is a text.
@@ -224,8 +224,8 @@ pub(super) fn restart_clause(line: &FactLine, along: &str) -> String {
         format!("requested{by}, does not count toward the limit")
     } else {
         let period = span(Duration::from_secs(line.number("period").unwrap_or(0)));
-        let own = if line.flag("own_limit") { "its own limit" } else { "limit" };
-        format!("restart {count}, {own} {} in {period}", line.number("intensity").unwrap_or(0))
+        let own = if line.flag("own_limit") { " (its own limit)" } else { "" };
+        format!("restart {count} of {} in {period}{own}", line.number("intensity").unwrap_or(0))
     };
     let strategy = line.word("strategy").unwrap_or("restart");
     if along.is_empty() {
@@ -575,27 +575,22 @@ mod tests {
         let none = Extras::default();
         check(2, ended(Exit::Signal(9), Reason::Crash, false), &none, "ended: SIGKILL, not sent by woodward");
         let by_hand = Extras { by_hand: Some(10), ..none };
-        check(2, ended(Exit::Signal(10), Reason::Crash, false), &by_hand, "ended: SIGUSR1, sent by hand");
+        check(
+            2,
+            ended(Exit::Signal(10), Reason::Crash, false),
+            &by_hand,
+            "ended: SIGUSR1, sent by an operator",
+        );
         check(
             2,
             ended(Exit::Signal(9), Reason::Crash, false),
             &by_hand,
             "ended: SIGKILL, not sent by woodward",
         );
-        check(
-            2,
-            ended(Exit::Signal(15), Reason::Shutdown, true),
-            &none,
-            "ended: SIGTERM; its group is empty",
-        );
-        check(2, ended(Exit::Code(0), Reason::Normal, true), &none, "ended: exit 0; its group is empty");
+        check(2, ended(Exit::Signal(15), Reason::Shutdown, true), &none, "ended: SIGTERM; no processes left");
+        check(2, ended(Exit::Code(0), Reason::Normal, true), &none, "ended: exit 0; no processes left");
         check(2, ended(Exit::Code(1), Reason::Crash, false), &none, "ended: exit 1");
-        check(
-            2,
-            ended(Exit::Unknown, Reason::Crash, false),
-            &none,
-            "ended while nobody was watching: status unknown",
-        );
+        check(2, ended(Exit::Unknown, Reason::Crash, false), &none, "exited unobserved: status unknown");
         let end = Exit::Reason(Reason::Shutdown);
         check(1, ended(end, Reason::Shutdown, false), &none, "ended: shutdown");
         let text = "ended: SIGTERM; it was not ready in time";
@@ -612,8 +607,8 @@ mod tests {
             settle: Duration::from_secs(1),
             ..Extras::default()
         };
-        check(2, What::Started, &extras, "started, pid 91223, generation 3; back-off was 100ms");
-        check(2, What::Ready, &extras, "ready: tcp 127.0.0.1:3205, held for 1s");
+        check(2, What::Started, &extras, "started, pid 91223, generation 3; backoff was 100ms");
+        check(2, What::Ready, &extras, "ready: tcp 127.0.0.1:3205, stable for 1s");
         let worker = plan(Probe::Log("ACS Centralized Logger is running".to_owned()));
         let extras = Extras { worker: Some(&worker), ..Extras::default() };
         check(3, What::Ready, &extras, "ready: \"ACS Centralized Logger is running\"");
@@ -643,10 +638,15 @@ mod tests {
             own_limit,
         };
         let none = Extras::default();
-        check(2, restart(1, 2, false), &none, "rest_for_one: 1 more goes too; restart 2, limit 5 in 1m");
-        check(2, restart(0, 2, true), &none, "rest_for_one: restart 2, its own limit 5 in 1m");
-        check(2, restart(2, 0, false), &none, "rest_for_one: 2 more go too; asked for, not counted");
-        check(3, What::DraggedAlong { with: PathId(2) }, &none, "goes along with channel");
+        check(2, restart(1, 2, false), &none, "rest_for_one: also restarts 1 sibling; restart 2 of 5 in 1m");
+        check(2, restart(0, 2, true), &none, "rest_for_one: restart 2 of 5 in 1m (its own limit)");
+        check(
+            2,
+            restart(2, 0, false),
+            &none,
+            "rest_for_one: also restarts 2 siblings; requested, does not count toward the limit",
+        );
+        check(3, What::DraggedAlong { with: PathId(2) }, &none, "restarts together with channel");
     }
 
     #[test]
@@ -669,8 +669,8 @@ mod tests {
         let exceeded = |then, own_limit| What::LimitExceeded { then, own_limit };
         let none = Extras::default();
         let check = |path, then, own, text: &str| check(path, exceeded(then, own), &none, text);
-        check(2, Exhausted::Escalate, false, "limit exceeded: logging gives up, acs decides");
-        check(1, Exhausted::Exit, false, "limit exceeded: acs gives up, the tree ends");
+        check(2, Exhausted::Escalate, false, "limit exceeded: logging gives up, escalating to acs");
+        check(1, Exhausted::Exit, false, "limit exceeded: acs gives up, the tree stops");
         check(2, Exhausted::Park, false, "limit exceeded: logging is parked");
         check(2, Exhausted::Park, true, "its own limit is exceeded: it is parked");
     }

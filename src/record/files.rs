@@ -147,9 +147,10 @@ impl History {
         let name = self.file.path().display();
         match (changed, fails) {
             (false, _) => None,
-            (true, true) => {
-                Some(("history_lost", format!("cannot write {name}: {error}; events are kept in memory only")))
-            }
+            (true, true) => Some((
+                "history_lost",
+                format!("cannot write {name}: {error}; events are kept in memory only"),
+            )),
             (true, false) => Some((
                 "history_back",
                 match std::mem::take(&mut self.lost) {
@@ -295,7 +296,10 @@ mod tests {
         let (kind, said) = history.append(b"100\n".to_vec()).expect("it is said");
         let there = text();
         let lost = 97 - there.lines().count();
-        assert!(kind == "history_back" && said.ends_with(&format!("; {lost} facts are not in it")), "{said}");
+        assert!(
+            kind == "history_back" && said.ends_with(&format!("; {lost} events are missing from it")),
+            "{said}"
+        );
         std::fs::remove_dir_all(dir.path()).expect("away");
         assert!(history.append(b"101\n".to_vec()).is_none() && path.exists(), "its directory is made again");
         assert!((1..=21).contains(&there.lines().count()) && numbers(0..101).ends_with(&there), "{there}");

@@ -637,7 +637,7 @@ async fn a_journal_that_reads_nothing_blocks_no_child_and_every_loss_is_counted(
         let mut lines = 0;
         loop {
             let record = next_of_child(&journal);
-            if record.contains(" lines dropped: what they go to is too slow") {
+            if record.contains(" lines dropped: the log destination is too slow") {
                 return lines;
             }
             lines += 1;

@@ -252,7 +252,10 @@ impl Faults {
             Kind::SlowStart => {
                 self.wait_for_start(path, AtStart::Stop(time));
                 kill();
-                format!("SIGKILL to its main process, pid {pid}, and its next start is delayed by {}", span(time))
+                format!(
+                    "SIGKILL to its main process, pid {pid}, and its next start is delayed by {}",
+                    span(time)
+                )
             }
             Kind::ExecFailure => {
                 self.wait_for_start(path, AtStart::Fail);

@@ -88,7 +88,7 @@ impl Annotations {
             }
             _ => {}
         }
-        let by = |what: &str| who.map_or(format!("{what} manually"), |who| format!("{what} by {who}"));
+        let by = |what: &str| who.map_or(format!("{what} by an operator"), |who| format!("{what} by {who}"));
         let late = || match error {
             Some(error) => format!("not ready in time: {error}"),
             None => "not ready in time".to_owned(),

@@ -162,7 +162,7 @@ fn what_goes_into_the_background_is_named() {
         &bed,
         &["why", "a"],
         0,
-        &["what it had left in the background was killed", "left in the background: ", "foreground"],
+        &["its background processes were killed", "killed its background processes: ", "foreground"],
     );
     check(&bed, &["status"], 0, &["went into the background"]);
     let file = bed.path().join("tree.toml").display().to_string();

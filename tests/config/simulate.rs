@@ -46,21 +46,21 @@ fn a_simulation_tells_cause_and_effects_on_a_clock_from_0() {
     let expected = "
      0.103  t         3 of 3 up
     10.103  b         ended: SIGKILL, not sent by woodward
-    10.103  b         rest_for_one: 1 more goes too; restart 1, limit 1 in 1m
-    10.103  c         goes along with b
+    10.103  b         rest_for_one: also restarts 1 sibling; restart 1 of 1 in 1m
+    10.103  c         restarts together with b
     10.103  c         asked to stop: SIGTERM, 5s
-    10.123  c         ended: exit 0; its group is empty
+    10.123  c         ended: exit 0; no processes left
     10.124  b         started
     10.224  b         ready: \"up\"
     10.225  c         started
     10.225  c         ready
     10.324  b         ended: SIGKILL, not sent by woodward
-    10.324  b         limit exceeded: t gives up, the tree ends
+    10.324  b         limit exceeded: t gives up, the tree stops
     10.324  t         stopping: shutdown
     10.324  c         asked to stop: SIGTERM, 5s
-    10.344  c         ended: exit 0; its group is empty
+    10.344  c         ended: exit 0; no processes left
     10.344  a         asked to stop: SIGTERM, 5s
-    10.364  a         ended: exit 0; its group is empty
+    10.364  a         ended: exit 0; no processes left
     10.364  t         ended: shutdown
     10.364  t         tree ended: it gave up
 now  the tree gave up; nothing is left running";
@@ -78,9 +78,9 @@ fn a_simulation_without_faults_is_a_start_and_a_stop() {
     10.001  t         asked to stop
     10.001  t         stopping: shutdown
     10.001  web       asked to stop: SIGTERM, 5s
-    10.021  web       ended: exit 0; its group is empty
+    10.021  web       ended: exit 0; no processes left
     10.021  t         ended: shutdown
-    10.021  t         tree ended: stopped as asked";
+    10.021  t         tree ended: stopped on request";
     check(&["simulate", "tests/cli/one.toml"], 0, expected);
 }
 
@@ -100,8 +100,8 @@ fn a_replay_shows_events_effects_and_changes_of_state() {
 5/8  at 500 ms  ended 2 signal:9  (t/a)
     fact t/a: ended: SIGKILL, not sent by woodward
     fact t/a: report: child_terminated, crash
-    fact t/a: rest_for_one: 1 more goes too; restart 1, limit 3 in 10s
-    fact t/b: goes along with a
+    fact t/a: rest_for_one: also restarts 1 sibling; restart 1 of 3 in 10s
+    fact t/b: restarts together with a
     fact t/b: asked to stop: 5s
     ask 3 to stop within 5s
     t/a: up as 2 -> waiting as 2
@@ -115,7 +115,7 @@ fn a_replay_shows_events_effects_and_changes_of_state() {
         "{text}"
     );
     let expected = "
-cannot replay tests/cli/one.toml: line 1: `id` is none of supervisor, worker, at
+cannot replay tests/cli/one.toml: line 1: `id` is not one of supervisor, worker, at
 hint: `woodward simulate` reads tree files";
     check(&["replay", "tests/cli/one.toml"], 78, expected);
 }

@@ -282,7 +282,7 @@ fn who_is_reaped_can_be_said() {
         let mut init = Init::script(how, &["--verbose"], script);
         assert_eq!(init.code(), 0);
         let output = init.read("errors");
-        assert!(output.contains("exit code 3") && output.contains("sh has ended, exit code 0"), "{output}");
+        assert!(output.contains("exit code 3") && output.contains("sh exited with code 0"), "{output}");
     }
 }
 

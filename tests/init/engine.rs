@@ -162,7 +162,7 @@ fn under_a_real_engine_the_image_runs_stops_and_starts_again() {
     engine.wait_for("again");
     engine.says("again", "web ready", 2);
     let output = engine.output("again");
-    assert!(!output.contains("earlier keeper") && output.matches("web ready").count() == 2, "{output}");
+    assert!(!output.contains("previous keeper") && output.matches("web ready").count() == 2, "{output}");
 
     // Two in one pod: they share /dev/shm, which is all that can be written.
     engine.run("one", &[read_only.as_slice(), &["--ipc", "shareable", "--user", "1000"]].concat());

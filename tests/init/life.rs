@@ -27,7 +27,7 @@ fn a_container_that_is_started_again_with_its_files_begins_anew() {
         init.says("box ready");
         init.says("prepared");
         let output = init.output();
-        assert!(!output.contains("earlier keeper"), "{output}");
+        assert!(!output.contains("previous keeper"), "{output}");
         let same = std::mem::replace(&mut before, namespace(&init)) == before;
         init.signal(libc::SIGKILL);
         init.code();

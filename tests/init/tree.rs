@@ -259,13 +259,13 @@ fn a_history_without_room_at_the_start_has_everything_when_there_is_room() {
     let before = "mkdir small; mount -t tmpfs -o nr_inodes=1 none small || exit 99
         export WOODWARD_RUNTIME_DIRECTORY=$D/run WOODWARD_STATE_DIRECTORY=$D/small/state";
     let init = Init::shell(As::Pid1, dir, before, &["run", "tree.toml", "--socket", "sock"]);
-    init.says("No space left on device; facts are kept");
+    init.says("No space left on device; events are kept");
     let (pid, small) = (init.pid().to_string(), init.path().join("small"));
     let mut room = Command::new("nsenter");
     room.args(["--target", &pid, "--mount", "mount", "-o", "remount,nr_inodes=100"]).arg(&small);
     assert!(room.status().expect("nsenter is there").success());
     fs::write(again, "").expect("a file can be written");
-    init.says("again; no fact is missing");
+    init.says("again; no events are missing");
     let history = format!("/proc/{pid}/root{}/state/box/history.jsonl", small.display());
     let facts = fs::read_to_string(history).expect("it is there");
     assert!(facts.lines().next().is_some_and(|first| first.contains("daemon_started")), "{facts}");

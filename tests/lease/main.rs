@@ -249,7 +249,7 @@ fn a_daemon_that_is_stopped_loses_everything_at_the_deadline() {
     bed.line("ended db/s ", "");
     assert!(at("on_fired 1") < at("ended db/s"), "{lines:#?}");
     bed.tell("launch bound db/t exec sleep 1000");
-    bed.line("failed db/t ", "no right to run it");
+    bed.line("failed db/t ", "may not run it");
 }
 
 fn a_keeper_that_is_stopped_is_woken_and_nothing_is_lost() {
@@ -387,7 +387,7 @@ fn what_the_keeper_has_no_room_for_is_refused_with_the_limit() {
     let binds: String = (1..=257).map(|n| format!("bind g{n}\n")).collect();
     bed.tell(&format!("begin 1 60000\n{binds}bind g1\nunbind g7\nbind h\nbind i"));
     let refused: Vec<String> = bed.lines().into_iter().filter(|line| line.starts_with("cannot ")).collect();
-    let full = "this node has 256 failover trees, and takes no more";
+    let full = "this node already has the maximum of 256 failover groups";
     assert_eq!(refused, [format!("cannot bind g257: {full}"), format!("cannot bind i: {full}")]);
 }
 

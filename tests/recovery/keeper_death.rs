@@ -156,7 +156,7 @@ fn what_ended_while_nobody_was_watching_is_said_and_restarted() {
     assert_eq!(bed.pid("t/a"), kept);
     assert_ne!(bed.pid("t/b"), ended);
     let why = bed.ask(&["why", "t/b"]);
-    assert!(why.contains("while nobody was watching"), "{why}");
+    assert!(why.contains("exited unobserved"), "{why}");
     bed.wait("each start to have said so once", |bed| bed.read("log").lines().count() == 3);
     bed.stop();
 }

@@ -107,7 +107,7 @@ fn what_is_after_a_dead_service_is_not_asked_until_it_is_back() {
     bed.wait("b to be left alone", |bed| bed.row("t/b")["health"]["waits_for"] == "t/a");
     let asked = bed.row("t/b")["health"]["asked"].clone();
     let suspended = facts(&bed, "t/b", "suspended");
-    assert_eq!(suspended[0]["text"], "health is not asked while t/a is not up");
+    assert_eq!(suspended[0]["text"], "health checks are suspended while t/a is not up");
     assert!(bed.client(&["start", "t/a"]).status.success());
     bed.wait("b to be asked again", |bed| bed.row("t/b")["health"]["asked"].as_u64() > asked.as_u64());
     let count = |kind| facts(&bed, "t/b", kind).len();
@@ -162,7 +162,7 @@ fn a_watchdog_that_is_not_fed_ends_its_service() {
     bed.write(&format!("trigger-{second}"), "");
     bed.wait("a third one", |bed| bed.generation("t/s") > second);
     let sick = facts(&bed, "t/s", "sick");
-    assert_eq!(sick[sick.len() - 1]["text"], "its health check failed: it said WATCHDOG=trigger");
+    assert_eq!(sick[sick.len() - 1]["text"], "its health check failed: it sent WATCHDOG=trigger");
     bed.stop();
 }
 
@@ -202,7 +202,7 @@ fn a_starved_service_gets_one_grace_period_as_root() {
     let starved = facts(&bed, "t/s", "starved");
     assert_eq!(starved.len(), 1, "{starved:?}");
     let text = starved[0]["text"].as_str().unwrap_or_default();
-    assert!(text.contains("one grace period: ") && text.contains("it waited for a processor"), "{text}");
+    assert!(text.contains("one grace period: ") && text.contains("it waited for CPU"), "{text}");
     let sick = facts(&bed, "t/s", "sick");
     assert_eq!(sick.len(), 1);
     assert!(sick[0]["at"].as_u64() > starved[0]["at"].as_u64());
@@ -254,7 +254,7 @@ fn a_service_reloads_as_its_tree_says() {
     let (code, text) = told(&["reload", "d"]);
     assert!(code == Some(64) && text.contains("hint: reload = "), "{code:?} {text}");
     let (code, text) = told(&["signal", "t", "SIGHUP"]);
-    assert!(code == Some(64) && text.contains("it is no service"), "{code:?} {text}");
+    assert!(code == Some(64) && text.contains("it is not a service"), "{code:?} {text}");
     assert_eq!(facts(&bed, "t/a", "reloaded").len() + facts(&bed, "t/a", "signalled").len(), 2);
     bed.stop();
 }

@@ -134,7 +134,7 @@ fn a_lazy_service_starts_at_the_first_connection_and_listens_again_after_a_calm_
          [[child]]\nid = \"behind\"\ncommand = \"sleep 1000\"\n",
         server(2)
     ));
-    let text = "listens, starts at the first connection";
+    let text = "listening, starts on the first connection";
     assert_eq!((bed.row("t/s")["pid"].as_i64(), bed.row("t/s")["status_text"].as_str()), (None, Some(text)));
     let generation = bed.generation("t/s");
     // It may answer before woodward has heard that it runs.

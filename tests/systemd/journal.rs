@@ -75,7 +75,7 @@ fn lines_and_facts_are_found_by_path_and_explained() {
         "cat > /usr/lib/systemd/catalog/woodward.catalog <<'END'\n{catalog}END\njournalctl --update-catalog"
     ));
     let explained = bed.sh(&format!("journalctl --no-pager -x MESSAGE_ID={}", field(ended, "MESSAGE_ID")));
-    for text in ["Subject: A process has ended", "woodward why t/a"] {
+    for text in ["Subject: A process exited", "woodward why t/a"] {
         assert!(explained.contains(text), "{explained}");
     }
 }

@@ -211,11 +211,20 @@ fn what_cannot_be_put_up_says_why() {
         ip("link add v2 type veth peer name v3");
         ip("addr add 10.9.0.60/24 dev v1");
         for (text, words) in [
-            ("10.9.0.50/24 dev v9", "cannot put up 10.9.0.50/24 dev v9: there is no network interface v9"),
-            ("10.9.0.50/24 dev v2", "cannot put up 10.9.0.50/24 dev v2: v2 is down"),
-            ("10.9.0.60/24 dev v0", "cannot put up 10.9.0.60/24 dev v0: it is on v1 already, and not by us"),
-            ("10.9.0.1/24 dev v0", "cannot put up 10.9.0.1/24 dev v0: it is on v0 already, and not by us"),
-            ("fd09::1/64 dev v0", "cannot put up fd09::1/64 dev v0: it is on v0 already, and not by us"),
+            ("10.9.0.50/24 dev v9", "cannot add 10.9.0.50/24 dev v9: there is no network interface v9"),
+            ("10.9.0.50/24 dev v2", "cannot add 10.9.0.50/24 dev v2: v2 is down"),
+            (
+                "10.9.0.60/24 dev v0",
+                "cannot add 10.9.0.60/24 dev v0: it is already on v1, and woodward did not add it",
+            ),
+            (
+                "10.9.0.1/24 dev v0",
+                "cannot add 10.9.0.1/24 dev v0: it is already on v0, and woodward did not add it",
+            ),
+            (
+                "fd09::1/64 dev v0",
+                "cannot add fd09::1/64 dev v0: it is already on v0, and woodward did not add it",
+            ),
         ] {
             let one = address(text);
             assert_eq!(address::check(&one).expect_err(text).to_string(), words);
@@ -436,7 +445,7 @@ fn if_one_address_cannot_be_put_up_none_is() {
         presence.check().expect_err("v9 is missing");
         presence.appear(crate::wait::timeout()).expect_err("v9 is missing");
         let alone = place.net().presence(&place.group, &addresses[..1], false).expect("there is one");
-        alone.appear(Duration::ZERO).expect_err("the right to run is over");
+        alone.appear(Duration::ZERO).expect_err("the lease has expired");
         assert!(!ip("addr").contains("10.9.0.50"));
         assert!(presence.hidden().is_empty());
     });

@@ -391,7 +391,7 @@ fn what_died_unseen_was_interrupted_after_a_time_nobody_knows() {
     check(&all, "t/a", [40, 10, 10, 40], 1);
     check(&all, "t/b", [40, 10, 0, 40], 1);
     check(&all, "t", [40, 10, 10, 40], 1);
-    assert_eq!(causes(&all, "t/a"), ["1  not known: nobody saw its end"]);
+    assert_eq!(causes(&all, "t/a"), ["1  unknown: its exit was not observed"]);
 }
 
 #[test]

@@ -20,7 +20,9 @@ pub(super) fn answer(known: &Known<'_>, chain: &Chain<'_>) -> String {
         let calm = row.state == State::Up && row.restarts == 0;
         if calm && chain.own().all(|fact| !fact.is(FactKind::Ended)) && chain.started_again().is_empty() {
             if chain.own().any(|fact| fact.is(FactKind::Adopted)) {
-                return format!("{path} was already running when this daemon started and has not been restarted since");
+                return format!(
+                    "{path} was already running when this daemon started and has not been restarted since"
+                );
             }
             let root = parent(path).map(|_| path.split('/').next().unwrap_or(path));
             let with = match chain.own().any(|fact| fact.is(FactKind::StartedByApply)) {
@@ -58,11 +60,7 @@ fn not_happened(known: &Known<'_>, row: &Row) -> Option<String> {
             let busy = siblings.filter(|other| !matches!(other.state, State::Up | State::Done)).last();
             Some(match busy {
                 Some(other) => {
-                    format!(
-                        "is not started: it comes after {}, which is {}",
-                        other.path,
-                        word(other.state)
-                    )
+                    format!("is not started: it comes after {}, which is {}", other.path, word(other.state))
                 }
                 None => "is not started: waits for its turn".to_owned(),
             })

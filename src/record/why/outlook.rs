@@ -79,7 +79,10 @@ fn then(known: &Known<'_>, row: &Row, limit: &Limit) -> String {
             let Some(above) = known.row(above) else { return "gives up".to_owned() };
             let counts = above.limit.map(|limit| {
                 let period = span(Duration::from_secs(limit.period.into()));
-                format!(", which counts toward that limit ({} of {} in {period})", limit.used, limit.intensity)
+                format!(
+                    ", which counts toward that limit ({} of {} in {period})",
+                    limit.used, limit.intensity
+                )
             });
             let counts = counts.unwrap_or_default();
             format!("gives up: {} restarts it{counts}{}", leaf(&above.path), stay(known, above, row))

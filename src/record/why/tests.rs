@@ -61,7 +61,8 @@ fn check(path: &str, facts: &[FactLine], rows: &[Row], lines: &[Arc<Line>], now:
 /// channel was killed, rest_for_one takes logger along.
 fn mock_up() -> Vec<FactLine> {
     let (channel, logger) = ("acs/logging/channel", "acs/logging/logger");
-    let restart = fact(0, channel, 2, "restart", "rest_for_one: 1 more goes too; restart 2, limit 5 in 1m");
+    let restart =
+        fact(0, channel, 2, "restart", "rest_for_one: also restarts 1 sibling; restart 2 of 5 in 1m");
     vec![
         fact(0, channel, 2, "ended", "ended: SIGKILL, not sent by woodward")
             .with("exit", "SIGKILL")
@@ -74,15 +75,15 @@ fn mock_up() -> Vec<FactLine> {
             .with("count", 2)
             .with("intensity", 5)
             .with("period", 60),
-        fact(0, channel, 2, "backoff", "backing off, again in 100ms"),
-        fact(1, logger, 2, "dragged_along", "goes along with channel").with("with", channel),
+        fact(0, channel, 2, "backoff", "backing off, restart in 100ms"),
+        fact(1, logger, 2, "dragged_along", "restarts together with channel").with("with", channel),
         fact(3, logger, 2, "asked", "asked to stop: SIGTERM, 10s"),
-        fact(519, logger, 2, "ended", "ended: exit 0; its group is empty")
+        fact(519, logger, 2, "ended", "ended: exit 0; no processes left")
             .with("exit", "exit 0")
             .with("asked", true),
         fact(520, channel, 3, "starting", "starting"),
-        fact(520, channel, 3, "started", "started, pid 91223, generation 3; back-off was 100ms"),
-        fact(1604, channel, 3, "ready", "ready: tcp 127.0.0.1:3205, held for 1s"),
+        fact(520, channel, 3, "started", "started, pid 91223, generation 3; backoff was 100ms"),
+        fact(1604, channel, 3, "ready", "ready: tcp 127.0.0.1:3205, stable for 1s"),
         fact(1605, logger, 3, "starting", "starting"),
         fact(1605, logger, 3, "started", "started, pid 91240, generation 3"),
         fact(1829, logger, 3, "ready", "ready: \"ACS Centralized Logger is running\""),
@@ -112,17 +113,17 @@ fn a_restart_is_told_from_cause_to_effect() {
     acs/logging/logger was restarted because acs/logging/channel was killed
                                                              incident 7f3a, 03:12:40
     03:12:40.118  channel   ended: SIGKILL, not sent by woodward
-              +0  logging   rest_for_one: logger goes too; restart 2, limit 5 in 1m
+              +0  logging   rest_for_one: also restarts logger; restart 2 of 5 in 1m
               +3  logger    asked to stop: SIGTERM, 10s
-            +519  logger    ended: exit 0; its group is empty
-            +520  channel   started, pid 91223, generation 3; back-off was 100ms
-           +1604  channel   ready: tcp 127.0.0.1:3205, held for 1s
+            +519  logger    ended: exit 0; no processes left
+            +520  channel   started, pid 91223, generation 3; backoff was 100ms
+           +1604  channel   ready: tcp 127.0.0.1:3205, stable for 1s
            +1605  logger    started, pid 91240, generation 3
            +1829  logger    ready: "ACS Centralized Logger is running"
     now   up for 38s
     next  4 more crashes below acs/logging by 03:13:40 and it gives up: acs restarts
-          it, which counts there (0 of 3 in 5m); naming and cdb stay up
-    last lines of channel before its end (woodward logs acs/logging/channel):
+          it, which counts toward that limit (0 of 3 in 5m); naming and cdb stay up
+    last lines of channel before it exited (woodward logs acs/logging/channel):
           03:12:39 event queue 4127 entries
     "#);
 }
@@ -134,12 +135,12 @@ fn the_one_that_was_killed_is_told_about_itself() {
     acs/logging/channel was restarted because it was killed
                                                              incident 7f3a, 03:12:40
     03:12:40.118  channel   ended: SIGKILL, not sent by woodward
-              +0  logging   rest_for_one: logger goes too; restart 2, limit 5 in 1m
-            +520  channel   started, pid 91223, generation 3; back-off was 100ms
-           +1604  channel   ready: tcp 127.0.0.1:3205, held for 1s
+              +0  logging   rest_for_one: also restarts logger; restart 2 of 5 in 1m
+            +520  channel   started, pid 91223, generation 3; backoff was 100ms
+           +1604  channel   ready: tcp 127.0.0.1:3205, stable for 1s
     now   up for 1m 30s
     next  4 more crashes below acs/logging within 1m and it gives up: acs restarts
-          it, which counts there (0 of 3 in 5m); naming and cdb stay up
+          it, which counts toward that limit (0 of 3 in 5m); naming and cdb stay up
     ");
 }
 
@@ -150,16 +151,16 @@ fn a_supervisor_is_told_what_happened_below_it() {
     acs/logging restarted channel and logger because acs/logging/channel was killed
                                                              incident 7f3a, 03:12:40
     03:12:40.118  channel   ended: SIGKILL, not sent by woodward
-              +0  logging   rest_for_one: logger goes too; restart 2, limit 5 in 1m
+              +0  logging   rest_for_one: also restarts logger; restart 2 of 5 in 1m
               +3  logger    asked to stop: SIGTERM, 10s
-            +519  logger    ended: exit 0; its group is empty
-            +520  channel   started, pid 91223, generation 3; back-off was 100ms
-           +1604  channel   ready: tcp 127.0.0.1:3205, held for 1s
+            +519  logger    ended: exit 0; no processes left
+            +520  channel   started, pid 91223, generation 3; backoff was 100ms
+           +1604  channel   ready: tcp 127.0.0.1:3205, stable for 1s
            +1605  logger    started, pid 91240, generation 3
            +1829  logger    ready: "ACS Centralized Logger is running"
     now   up for 17m 20s
     next  4 more crashes below acs/logging by 03:13:40 and it gives up: acs restarts
-          it, which counts there (0 of 3 in 5m); naming and cdb stay up
+          it, which counts toward that limit (0 of 3 in 5m); naming and cdb stay up
     "#);
 }
 
@@ -172,15 +173,15 @@ fn what_did_not_happen_is_told_too() {
     insta::assert_snapshot!(text, @r"
     acs/manager is not started: waits for acs/cdb, which is parked
     now   waiting for 5s; waits for acs/cdb
-    next  4 crashes below acs within 5m and it gives up: the tree ends
+    next  4 crashes below acs within 5m and it gives up: the tree stops
     ");
     rows[5].state = State::Starting;
     rows[6].waits_for = None;
     let text = check("acs/manager", &[], &rows, &[], AT + 5000);
     insta::assert_snapshot!(text, @r"
-    acs/manager is not started: it is the turn of acs/cdb, which is starting
+    acs/manager is not started: it comes after acs/cdb, which is starting
     now   waiting for 5s
-    next  4 crashes below acs within 5m and it gives up: the tree ends
+    next  4 crashes below acs within 5m and it gives up: the tree stops
     ");
 }
 
@@ -190,21 +191,21 @@ fn a_parked_child_says_when_it_is_tried_again() {
     let facts = [
         fact(0, path, 9, "ended", "ended: exit 1").with("exit", "exit 1").with("exit_code", 1),
         fact(0, path, 9, "limit_exceeded", "its own limit is exceeded: it is parked"),
-        fact(0, path, 9, "parked", "parked, again in 15m"),
+        fact(0, path, 9, "parked", "parked, next retry in 15m"),
     ];
     let parked = Row { next: Some(rfc3339(AT + 900_000)), ..row(path, State::Parked, AT) };
     let lines = [line(path, 9, AT - 3, "cannot open ifr.db")];
     let text =
         check(path, &facts, &[supervisor("acs", "one_for_one", 0, 3, 300), parked], &lines, AT + 720_000);
     insta::assert_snapshot!(text, @r"
-    acs/interface-repository is parked because it ended with exit 1, once more than
-    its limit allows
+    acs/interface-repository is parked because it exited with code 1, which exceeded
+    its restart limit
                                                              incident 7f3a, 03:12:40
     03:12:40.118  interface-repository   ended: exit 1
               +0  interface-repository   its own limit is exceeded: it is parked
-              +0  interface-repository   parked, again in 15m
-    now   parked for 12m; again in 3m
-    last lines of interface-repository before its end (woodward logs
+              +0  interface-repository   parked, next retry in 15m
+    now   parked for 12m; next start in 3m
+    last lines of interface-repository before it exited (woodward logs
     acs/interface-repository):
           03:12:40 cannot open ifr.db
     ");
@@ -218,11 +219,11 @@ fn a_start_that_fails_over_and_over_is_shortened() {
         facts.push(fact(n * 1000, path, n, "started", &format!("started, pid {n}, generation {n}")));
         facts.push(fact(n * 1000 + 9, path, n, "start_failed", "start failed: exit 1 before it was ready"));
     }
-    facts.push(fact(20_000, path, 20, "backoff", "backing off, again in 30s"));
+    facts.push(fact(20_000, path, 20, "backoff", "backing off, restart in 30s"));
     let backoff = Row { next: Some(rfc3339(AT + 50_000)), ..row(path, State::Backoff, AT + 20_000) };
     let text = check(path, &facts, &[supervisor("acs", "one_for_one", 3, 3, 300), backoff], &[], AT + 41_000);
     insta::assert_snapshot!(text, @r"
-    acs/x waits for its restart because it ended with exit 1
+    acs/x is waiting to restart because it exited with code 1
                                                              incident 7f3a, 03:12:40
     03:12:40.118  x         ended: exit 1
            +1000  x         started, pid 1, generation 1
@@ -248,9 +249,9 @@ fn a_start_that_fails_over_and_over_is_shortened() {
           +18009  x         start failed: exit 1 before it was ready
           +19000  x         started, pid 19, generation 19
           +19009  x         start failed: exit 1 before it was ready
-          +20000  x         backing off, again in 30s
-    now   backing off for 21s; again in 9s
-    next  1 more crash below acs within 5m and it gives up: the tree ends
+          +20000  x         backing off, restart in 30s
+    now   backing off for 21s; next start in 9s
+    next  1 more crash below acs within 5m and it gives up: the tree stops
     ");
 }
 
@@ -272,7 +273,7 @@ fn a_hand_is_named() {
     let mut facts = vec![
         fact(0, "acs/containers", 0, "stopped_by_hand", "stopped by ana").with("by", "ana"),
         fact(1, path, 2, "asked", "asked to stop: SIGTERM, 10s"),
-        fact(5, path, 2, "ended", "ended: exit 0; its group is empty")
+        fact(5, path, 2, "ended", "ended: exit 0; no processes left")
             .with("exit", "exit 0")
             .with("asked", true),
     ];
@@ -287,7 +288,7 @@ fn a_hand_is_named() {
                                                              incident 7f3a, 03:12:40
     03:12:40.118  containers   stopped by ana
               +1  mount        asked to stop: SIGTERM, 10s
-              +5  mount        ended: exit 0; its group is empty
+              +5  mount        ended: exit 0; no processes left
     now   stopped for 8.9s
     ");
 
@@ -315,7 +316,7 @@ fn a_child_that_never_ended_says_so() {
     03:12:40.118  acs       starting
               +4  naming    ready
     now   up for 1m 29s
-    next  4 crashes below acs within 5m and it gives up: the tree ends
+    next  4 crashes below acs within 5m and it gives up: the tree stops
     ");
 }
 
@@ -346,11 +347,11 @@ fn without_a_daemon_the_last_run_that_knows_it_is_told() {
     acs/logging/logger was restarted because acs/logging/channel was killed
                                                   incident 7f3a, 2024-10-04 03:12:40
     03:12:40.118  channel   ended: SIGKILL, not sent by woodward
-              +0  logging   rest_for_one: logger goes too; restart 2, limit 5 in 1m
+              +0  logging   rest_for_one: also restarts logger; restart 2 of 5 in 1m
               +3  logger    asked to stop: SIGTERM, 10s
-            +519  logger    ended: exit 0; its group is empty
-            +520  channel   started, pid 91223, generation 3; back-off was 100ms
-           +1604  channel   ready: tcp 127.0.0.1:3205, held for 1s
+            +519  logger    ended: exit 0; no processes left
+            +520  channel   started, pid 91223, generation 3; backoff was 100ms
+           +1604  channel   ready: tcp 127.0.0.1:3205, stable for 1s
            +1605  logger    started, pid 91240, generation 3
            +1829  logger    ready: "ACS Centralized Logger is running"
     "#);
@@ -382,12 +383,12 @@ fn now_tells_the_health_of_what_is_up() {
     let good = Health { good: 7, asked: 7, ..Health::default() };
     assert_eq!(of(good.clone()).as_deref(), Some("up for 38s, health 7 of 7"));
     let waits = Health { waits_for: Some("t/db".to_owned()), ..good.clone() };
-    assert_eq!(of(waits).as_deref(), Some("up for 38s, health 7 of 7; not asked while t/db is not up"));
+    assert_eq!(of(waits).as_deref(), Some("up for 38s, health 7 of 7; not checked while t/db is not up"));
     let failure = Failure { at: rfc3339(AT), text: "tcp h:1: connection refused".to_owned() };
-    let starved = Some("80% of the last 10s it waited for a processor".to_owned());
+    let starved = Some("80% of the last 10s it waited for CPU".to_owned());
     let missed = Health { asked: 8, starved, last_failure: Some(failure), ..good };
     let expected = format!(
-        "up for 38s, health 7 of 8; starved, one grace period: 80% of the last 10s it waited for a processor; \
+        "up for 38s, health 7 of 8; starved, one grace period: 80% of the last 10s it waited for CPU; \
          last failure {}: tcp h:1: connection refused",
         clock(AT, 0)
     );

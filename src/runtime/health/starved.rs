@@ -37,11 +37,7 @@ pub(super) fn starved(pressure: Pressure, since: Duration) -> Option<String> {
                 Source::Machine => ("of the last 10s the host", 90.0, 60.0, 40.0),
             };
             let seen = 1.0 - (-(since.as_secs_f64() - UPDATES).max(UPDATES) / DECAY).exp();
-            let all = [
-                ("for CPU", cpu, cpu_at),
-                ("for I/O", io, io_at),
-                ("for memory", memory, memory_at),
-            ];
+            let all = [("for CPU", cpu, cpu_at), ("for I/O", io, io_at), ("for memory", memory, memory_at)];
             let worst = all.into_iter().filter(|(_, share, at)| *share >= at * seen);
             let worst = worst.max_by(|(_, a, at_a), (_, b, at_b)| (a / at_a).total_cmp(&(b / at_b)));
             worst.map(|(what, share, _)| format!("{share:.0}% {whose} waited {what}"))
@@ -66,28 +62,28 @@ mod tests {
         use Source::{Group, Machine};
         check(Group, [0.0, 0.0, 0.0], 30, None);
         check(Group, [50.0, 50.0, 30.0], 30, None);
-        check(Group, [80.0, 0.0, 0.0], 30, Some("80% of the last 10s it waited for a processor"));
-        check(Group, [0.0, 70.0, 0.0], 30, Some("70% of the last 10s it waited for a disk"));
+        check(Group, [80.0, 0.0, 0.0], 30, Some("80% of the last 10s it waited for CPU"));
+        check(Group, [0.0, 70.0, 0.0], 30, Some("70% of the last 10s it waited for I/O"));
         check(Group, [0.0, 0.0, 45.0], 30, Some("45% of the last 10s it waited for memory"));
         check(Group, [80.0, 0.0, 95.0], 30, Some("95% of the last 10s it waited for memory"));
         check(Machine, [80.0, 0.0, 0.0], 30, None);
-        check(Machine, [95.0, 0.0, 0.0], 30, Some("95% of the last 10s the machine waited for a processor"));
+        check(Machine, [95.0, 0.0, 0.0], 30, Some("95% of the last 10s the host waited for CPU"));
     }
 
     #[test]
     fn a_short_stall_shows_only_a_part_of_itself_in_the_average() {
         check(Source::Group, [30.0, 0.0, 0.0], 60, None);
-        check(Source::Group, [30.0, 0.0, 0.0], 6, Some("30% of the last 10s it waited for a processor"));
+        check(Source::Group, [30.0, 0.0, 0.0], 6, Some("30% of the last 10s it waited for CPU"));
         // Before the average has been updated once, the time is taken for that long.
         check(Source::Group, [10.0, 0.0, 0.0], 0, None);
-        check(Source::Group, [12.0, 0.0, 0.0], 0, Some("12% of the last 10s it waited for a processor"));
+        check(Source::Group, [12.0, 0.0, 0.0], 0, Some("12% of the last 10s it waited for CPU"));
     }
 
     #[test]
     fn without_stall_information_the_load_tells() {
         let since = Duration::from_secs(30);
         assert_eq!(starved(Pressure::Load(3.9), since), None);
-        assert_eq!(starved(Pressure::Load(8.25), since).as_deref(), Some("8.2 runnable tasks per processor"));
+        assert_eq!(starved(Pressure::Load(8.25), since).as_deref(), Some("8.2 runnable tasks per CPU"));
         assert_eq!(starved(Pressure::Unknown, since), None);
     }
 }

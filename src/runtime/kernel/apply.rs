@@ -199,7 +199,8 @@ impl Kernel {
             let mut applied = (*self.applied.load_full()).clone();
             applied.outdate(&path, generation.0);
             if let Err(error) = applied.keep() {
-                let text = format!("cannot record that it still runs with its previous configuration: {error}");
+                let text =
+                    format!("cannot record that it still runs with its previous configuration: {error}");
                 let fact = FactLine::note(clock::wall(), 0, &path, generation.0, "not_kept", text);
                 self.record.fact(fact);
             }

@@ -34,8 +34,7 @@ fn leftovers(fact: &Fact, line: &FactLine, who: &str) -> FactLine {
             | What::StartFailed { why: FailedStart::Ended(Exit::Code(0)) }
     );
     if normal {
-        let text =
-            format!("killed its background processes: {who}; a service must stay in the foreground");
+        let text = format!("killed its background processes: {who}; a service must stay in the foreground");
         return FactLine::note(at, incident, path, generation, "background_killed", text);
     }
     let text = format!("killed its remaining processes: {who}");

@@ -237,7 +237,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("beat");
         let hour = Duration::from_secs(3600);
-        assert_eq!(fresh(&path, hour).await, Err(NotReady::new(format!("{}: not there", path.display()))));
+        assert_eq!(
+            fresh(&path, hour).await,
+            Err(NotReady::new(format!("{}: does not exist", path.display())))
+        );
         let beat = std::fs::File::create(&path).unwrap();
         assert_eq!(fresh(&path, hour).await, Ok(()));
         beat.set_modified(std::time::SystemTime::now() - 2 * hour - Duration::from_secs(1)).unwrap();
@@ -274,7 +277,7 @@ mod tests {
         let path = dir.path().join("up");
         let not = |why: &str| Err(NotReady::new(format!("{}: {why}", path.display())));
 
-        assert_eq!(file(&path, FileStamp::NOTHING, None).await, not("not there"));
+        assert_eq!(file(&path, FileStamp::NOTHING, None).await, not("does not exist"));
         std::fs::write(&path, "old").unwrap();
         let before = FileStamp::of(&path).await;
         assert_eq!(file(&path, before, None).await, not("not written since the start"));

@@ -204,8 +204,8 @@ mod tests {
         check("HTTP/1.1 200 OK\r\n\r\n", Some(204), Err("status 200")).await;
         check("HTTP/1.1 103 Early Hints\r\n\r\nHTTP/1.1 200 OK\r\n\r\n", None, Ok(())).await;
         check("HTTP/1.1 301 Moved\r\nLocation: /x\r\n\r\n", Some(301), Ok(())).await;
-        check("SSH-2.0-x\r\n", None, Err("the answer is not HTTP")).await;
-        check("", None, Err("closed without an answer")).await;
+        check("SSH-2.0-x\r\n", None, Err("the response is not HTTP")).await;
+        check("", None, Err("closed without a response")).await;
     }
 
     #[test]

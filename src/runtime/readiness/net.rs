@@ -133,7 +133,7 @@ mod tests {
     async fn unix_is_ready_while_somebody_listens() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("s");
-        assert_eq!(unix(&path).await, Err(NotReady::new(format!("{}: not there", path.display()))));
+        assert_eq!(unix(&path).await, Err(NotReady::new(format!("{}: does not exist", path.display()))));
         let listener = UnixListener::bind(&path).unwrap();
         assert_eq!(unix(&path).await, Ok(()));
         drop(listener);

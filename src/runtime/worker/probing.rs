@@ -179,6 +179,6 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_reload_command_that_never_ends_has_failed_after_ten_minutes() {
         let done = limited("nginx", std::future::pending()).await;
-        assert_eq!(done.expect_err("it never ends").why, "nginx: not done within 10m, killed");
+        assert_eq!(done.expect_err("it never ends").why, "nginx: not finished within 10m, killed");
     }
 }

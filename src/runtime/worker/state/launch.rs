@@ -111,7 +111,8 @@ impl WorkerState {
                     worker.context.faults.started(&worker.child.path, worker.generation.0);
                 }
                 if let Some(keys) = worker.context.os.missing_limits(&worker.child.path) {
-                    let text = format!("without {}: this host has no cgroup controller for it", keys.join(", "));
+                    let text =
+                        format!("without {}: this host has no cgroup controller for it", keys.join(", "));
                     worker.say(WorkerEvent::Note("limits_missing", text));
                 }
             }
@@ -264,7 +265,10 @@ impl WorkerState {
         let more = now.zip(before).is_some_and(|(now, before)| now > before);
         let Some(max) = self.plan().resources.memory_max.filter(|_| more) else { return };
         let max = units::show_size(max);
-        self.say(WorkerEvent::Note("out_of_memory", format!("killed for exceeding its memory limit: memory_max is {max}")));
+        self.say(WorkerEvent::Note(
+            "out_of_memory",
+            format!("killed for exceeding its memory limit: memory_max is {max}"),
+        ));
         self.say(WorkerEvent::Cause(match exit {
             Exit::Signal(libc::SIGKILL) => {
                 format!("killed by the kernel: out of memory, memory_max {max}")

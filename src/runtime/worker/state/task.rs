@@ -31,7 +31,8 @@ impl WorkerState {
         tokio::spawn(async move {
             tokio::time::sleep(UNBLOCKED).await;
             if worker.is_task() {
-                let text = "it blocks its thread and was abandoned: the thread is unavailable until the task yields";
+                let text =
+                    "it blocks its thread and was abandoned: the thread is unavailable until the task yields";
                 worker.say(WorkerEvent::Note("blocked", text.to_owned()));
                 worker.record(|log| log.main = Main::Emptied(Exit::Reason(Reason::Killed)));
             }
