@@ -313,7 +313,7 @@ fn a_kernel_that_fails_again_and_again_costs_no_service() {
     // Three within ten seconds end the daemon: a machine that takes longer for three needs more of them.
     let (begin, mut failures) = (Instant::now(), 0);
     let last = RefCell::new(String::new());
-    while !last.borrow().contains("the daemon ends") {
+    while !last.borrow().contains("the daemon exits") {
         assert_eq!(daemon_pid(&bed), Some(first));
         assert!(!bed.client(&["hold", "t/b"]).status.success());
         failures += 1;

@@ -120,7 +120,7 @@ fn what_is_stopped_goes_on_though_chaos_and_daemon_were_killed() {
     let report = ask("path=t/a&fault=hang&time=60000");
     assert!(report.contains("SIGSTOP"), "{report}");
     bed.wait("it to be stopped", |_| state() == Some('T'));
-    assert!(ask("path=t/a&fault=kill").contains("not over"), "one fault of a child at a time");
+    assert!(ask("path=t/a&fault=kill").contains("still active"), "one fault of a child at a time");
     assert!(ask("path=t&fault=daemon").contains("SIGKILL to the daemon"));
     bed.wait("it to go on", |_| state() != Some('T'));
     assert!(lives(pid));

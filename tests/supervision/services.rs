@@ -275,7 +275,7 @@ fn where_there_are_too_few_descriptors_starts_fail_and_the_daemon_lives() {
         let tried = |row: &serde_json::Value| row["state"] != "waiting" && row["state"] != "starting";
         bed.client(&["status", "--json"]).status.success() && bed.status().iter().skip(1).all(tried)
     });
-    assert!(!bed.output().contains("nonsense"), "{}", bed.output());
+    assert!(!bed.output().contains("sent an invalid message"), "{}", bed.output());
     bed.stop();
 }
 
