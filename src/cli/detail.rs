@@ -1,7 +1,7 @@
 //! One child in full: state, command, keys, last runs, last lines.
 
 use super::page;
-use super::style::{Style, WIDTH, blanks, wrap};
+use super::style::{Style, blanks, wrap};
 use crate::control::message::{Run, Shown};
 use crate::diagnostic::durations::lasted;
 use crate::record::Line;
@@ -18,6 +18,8 @@ pub struct Looks {
     pub zone: fn(u64) -> i32,
     /// What the output can show.
     pub style: Style,
+    /// The width of the terminal.
+    pub columns: usize,
 }
 
 /// Where the values of the keys begin.
@@ -32,7 +34,7 @@ pub fn detail(shown: &Shown, verdict: &Verdict, subtree: &str, looks: Looks) -> 
         if subtree.is_empty() { head(Status { row, verdict }, looks) } else { format!("{subtree}\n") };
     let style = looks.style;
     let mut key = |name: &str, value: &str| {
-        for (at, line) in wrap(&style.text(value), WIDTH - 1 - VALUE).iter().enumerate() {
+        for (at, line) in wrap(&style.text(value), looks.columns - 1 - VALUE).iter().enumerate() {
             let name = if at == 0 { name } else { "" };
             out.push_str(&format!("  {name:<width$}{line}\n", width = VALUE - 2));
         }
@@ -88,7 +90,7 @@ fn head(status: Status<'_>, looks: Looks) -> String {
     let (mark, colour) = page::marked(status, looks.style);
     let text = looks.style.text(&format!("{}: {text}", row.path));
     let mut out = String::new();
-    for (at, line) in wrap(&text, WIDTH - 3).iter().enumerate() {
+    for (at, line) in wrap(&text, looks.columns - 3).iter().enumerate() {
         let front = if at == 0 { looks.style.paint(colour, mark) } else { " ".to_owned() };
         out.push_str(&format!("{front} {line}\n"));
     }
@@ -136,7 +138,7 @@ fn runs(runs: &[Run], looks: Looks) -> String {
             (None, Some(_)) => "exited",
             (None, None) => "running",
         };
-        for (at, line) in wrap(&looks.style.text(how), WIDTH - 1 - 33).iter().enumerate() {
+        for (at, line) in wrap(&looks.style.text(how), (looks.columns - 1 - 33).max(16)).iter().enumerate() {
             match at {
                 0 => out.push_str(&format!("  {day} {started}  {time:>8}  {line}\n")),
                 _ => out.push_str(&format!("{}{line}\n", blanks(33))),
@@ -168,6 +170,7 @@ pub fn shown(text: &str, _: Style) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::style::WIDTH;
     use crate::control::message::Memory;
     use crate::runtime::view::{Failure, Health};
 
@@ -244,7 +247,7 @@ mod tests {
 
     #[test]
     fn a_child_in_full() {
-        let looks = Looks { now: NOW, zone: |_| 0, style: Style::plain(true) };
+        let looks = Looks { columns: WIDTH, now: NOW, zone: |_| 0, style: Style::plain(true) };
         insta::assert_snapshot!(detail(&shown_manager(), &Verdict::new(Condition::Starting, "It is starting."), "", looks), @r#"
     ~ acs/manager: starting, 2 of 50s: "Manager Application initialized"; for 2s
 

@@ -31,9 +31,10 @@ const MAX_DAEMON_ABSENCE: Duration = Duration::from_secs(5);
 /// Exit with 0 if every service is up or has completed
 #[derive(clap::Args)]
 pub struct Args {
-    /// A service or supervisor [default: everything]
-    path: Option<String>,
-    /// Wait up to this long for it and for a daemon, e.g. 30s
+    /// Services or supervisors: paths or unique endings of paths [default: all]
+    #[arg(value_name = "PATH")]
+    paths: Vec<String>,
+    /// Wait up to this long for the daemon and the services, e.g. 30s
     #[arg(long, value_name = "TIME", value_parser = quantities::duration)]
     wait: Option<Duration>,
     /// Print what is not up as a JSON object
@@ -45,15 +46,16 @@ pub struct Args {
 
 /// Polls until everything is up, the time is over, or waiting is pointless.
 pub fn run(args: Args) -> ExitCode {
-    let (path, time) = (args.path.as_deref(), args.wait.unwrap_or_default());
+    let paths: Vec<&str> = args.paths.iter().map(String::as_str).collect();
+    let time = args.wait.unwrap_or_default();
     let retries_until = clock::wall().saturating_add(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
-    let found = poll(path, time, retries_until, &args.target, || false).map_err(|failure| {
+    let found = poll(&paths, time, retries_until, &args.target, || false).map_err(|failure| {
         // If other daemons answer, the path of a tree whose daemon has exited is reported as a usage error.
         let is_absent = matches!(failure.code, Code::NoDaemon | Code::Usage);
-        is_absent.then(|| gave_up(path, &args.target)).flatten().unwrap_or(failure)
+        is_absent.then(|| gave_up(&paths, &args.target)).flatten().unwrap_or(failure)
     });
     report::end(found.map(|mut found| {
-        if path.is_none() {
+        if paths.is_empty() {
             found.add_failed_trees(&args.target);
         }
         if args.json
@@ -84,13 +86,13 @@ pub(super) fn wait(
     target: &Target,
     is_over: impl FnMut() -> bool,
 ) -> Result<Found, Failure> {
-    poll(path, time, 0, target, is_over)
+    poll(path.as_slice(), time, 0, target, is_over)
 }
 
 /// Like [`wait`], but also waits for retries of parked services and for holds that end before `retries_until`, which is in
 /// milliseconds since 1970.
 fn poll(
-    path: Option<&str>,
+    paths: &[&str],
     time: Duration,
     retries_until: u64,
     target: &Target,
@@ -102,13 +104,13 @@ fn poll(
         Progress { seen: false, since: begin, looked: begin, stuck: Vec::new(), retries_until };
     loop {
         let now = clock::now();
-        let answer = ask(path, target, now >= end || now >= progress.looked + PROGRESS_INTERVAL);
+        let answer = ask(paths, target, now >= end || now >= progress.looked + PROGRESS_INTERVAL);
         let over = match &answer {
             Ok(found) => found.up.up || progress.is_stuck(found, now),
             // While woodward starts there may be no daemon yet, and no such path yet.
             Err(failure) if failure.code == Code::NotPermitted => true,
             Err(failure) if failure.code == Code::NoDaemon && time > Duration::ZERO => {
-                if let Some(ended) = progress.has_ended(path, target, now) {
+                if let Some(ended) = progress.has_ended(paths, target, now) {
                     return Err(ended);
                 }
                 false
@@ -170,14 +172,14 @@ impl Progress {
     }
 
     /// There was a daemon, or a tree that gave up, and nobody has begun anew.
-    fn has_ended(&mut self, path: Option<&str>, target: &Target, now: Time) -> Option<Failure> {
+    fn has_ended(&mut self, paths: &[&str], target: &Target, now: Time) -> Option<Failure> {
         self.stuck.clear();
         if now < self.since + PROGRESS_INTERVAL || now < self.looked + PROGRESS_INTERVAL {
             return None;
         }
         self.looked = now;
         let away = now >= self.since + MAX_DAEMON_ABSENCE;
-        match gave_up(path, target) {
+        match gave_up(paths, target) {
             Some(failure) if self.seen || away => Some(failure),
             None if self.seen && away => {
                 let message = "cannot wait any longer: woodward has exited";
@@ -196,10 +198,11 @@ fn failed_since_boot(target: &Target, running: &[String]) -> Vec<Last> {
     trees
 }
 
-/// Returns the error to report if `path` belongs to a tree that gave up and whose daemon has exited.
-fn gave_up(path: Option<&str>, target: &Target) -> Option<Failure> {
-    let is_meant =
-        |last: &&Last| path.is_none_or(|path| last::locate(std::slice::from_ref(last), path).is_ok());
+/// Returns the error to report if one of `paths` belongs to a tree that gave up and whose daemon has exited.
+fn gave_up(paths: &[&str], target: &Target) -> Option<Failure> {
+    let is_meant = |last: &&Last| {
+        paths.is_empty() || paths.iter().any(|path| last::locate(std::slice::from_ref(last), path).is_ok())
+    };
     let trees = failed_since_boot(target, &[]);
     let last = trees.iter().find(is_meant)?;
     let report = last.report();
@@ -210,15 +213,17 @@ fn gave_up(path: Option<&str>, target: &Target) -> Option<Failure> {
 }
 
 /// `told`: with the rows of what is not up.
-fn ask(path: Option<&str>, target: &Target, told: bool) -> Result<Found, Failure> {
+fn ask(paths: &[&str], target: &Target, told: bool) -> Result<Found, Failure> {
     let client = target.client()?;
-    let asked = match path {
-        Some(asked) => {
-            let (endpoint, path) = client.locate(asked)?;
-            vec![(endpoint, format!("/v1/up?path={}", encode(&path)))]
-        }
-        None => client.endpoints().iter().map(|endpoint| (endpoint, "/v1/up".to_owned())).collect(),
-    };
+    let mut asked = Vec::new();
+    for path in paths {
+        let (endpoint, path) = client.locate(path)?;
+        asked.push((endpoint, format!("/v1/up?path={}", encode(&path))));
+    }
+    if paths.is_empty() {
+        asked.extend(client.endpoints().iter().map(|endpoint| (endpoint, "/v1/up".to_owned())));
+    }
+    let (mut reported, mut listed) = (HashSet::new(), HashSet::new());
     let trees = client.endpoints().iter().flat_map(|endpoint| endpoint.daemon.trees.clone()).collect();
     let mut found = Found { up: Up { up: true, missing: Vec::new() }, report: Report::default(), trees };
     for (endpoint, question) in asked {
@@ -226,13 +231,13 @@ fn ask(path: Option<&str>, target: &Target, told: bool) -> Result<Found, Failure
         if up.up {
             continue;
         }
-        if told {
+        if told && reported.insert(&endpoint.socket) {
             found.report.extend(client.get(endpoint, "/v1/status")?);
         }
-        found.up.missing.extend(up.missing);
+        found.up.missing.extend(up.missing.into_iter().filter(|path| listed.insert(path.clone())));
     }
     found.up.up = found.up.missing.is_empty();
-    judge(found, client.silent().filter(|_| path.is_none()))
+    judge(found, client.silent().filter(|_| paths.is_empty()))
 }
 
 /// While a daemon is `silent` nobody knows whether all is up; what is missing elsewhere is missing all the same.
@@ -277,8 +282,8 @@ impl Found {
         let first = missing.first()?;
         let lines: Vec<String> = missing.iter().map(|path| told(path)).collect();
         let message = match lines.as_slice() {
-            [one] => format!("cannot find everything up: {one}"),
-            _ => format!("cannot find everything up:{}", listed(&lines)),
+            [one] => format!("not everything is up: {one}"),
+            _ => format!("not everything is up:{}", listed(&lines)),
         };
         Some(Failure::new(Code::Failed, message).hint(format!("woodward why {first}")))
     }

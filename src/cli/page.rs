@@ -1,9 +1,11 @@
-//! The status page: one line per child, whatever is not up in full, 80 columns.
+//! The status page: one line per child, whatever is not up in full.
 //!
 //! Columns: the tree with marks and ids (0-29), pid (right, to 35), for (to 43), restarts (to 53), reason (55-79). What
-//! is too long for its column goes on in the next line, never out of the page.
+//! is too long for its column goes on in the next line, never out of the page. A wide terminal widens the reason
+//! column. In a narrow one the columns move left, and a reason that does not fit goes below its row.
 
 use std::collections::HashMap;
+use std::io::IsTerminal;
 
 use super::style::{Colour, Style, WIDTH, blanks, width, wrap};
 use crate::diagnostic::durations::{lasted, remaining};
@@ -15,8 +17,8 @@ use crate::runtime::view::{Held, Kind, Row, State};
 const PID: usize = 35;
 const FOR: usize = 8;
 const RESTARTS: usize = 10;
-/// Where the reason begins.
-const REASON: usize = 55;
+/// From the right end of the pid column to the beginning of the reason.
+const TO_REASON: usize = FOR + RESTARTS + 2;
 /// Where the strategy of a supervisor begins.
 const STRATEGY: usize = 17;
 /// A supervisor with more children shows only those that are not up.
@@ -35,7 +37,7 @@ pub struct Page<'a> {
     pub daemon: &'a str,
     /// No daemon runs: this is what was last known, and so many of its processes still live.
     pub left: Option<usize>,
-    /// Of the terminal. In one that is narrower than the page, reasons stand below what they are about.
+    /// Of the terminal. At least 40.
     pub columns: usize,
     /// Milliseconds since 1970, UTC.
     pub now: u64,
@@ -49,9 +51,10 @@ pub struct Page<'a> {
     pub style: Style,
 }
 
-/// How many columns there are; those of the page where nobody knows.
+/// Returns the width of the terminal. Output to a pipe or file is never wider than [`WIDTH`].
 pub fn columns() -> usize {
-    terminal_size::terminal_size().map_or(WIDTH, |(columns, _)| usize::from(columns.0).clamp(40, WIDTH))
+    let most = if std::io::stdout().is_terminal() { usize::MAX } else { WIDTH };
+    terminal_size::terminal_size().map_or(WIDTH, |(columns, _)| usize::from(columns.0).clamp(40, most))
 }
 
 /// The page: a head line, columns, and what to ask next. Lines end with newlines.
@@ -262,8 +265,9 @@ impl Page<'_> {
             Some(since) => format!("up {}, {}", lasted(self.now.saturating_sub(since)), self.daemon),
             None => self.daemon.to_owned(),
         };
-        let gap = (self.columns - 1).saturating_sub(width(&left) + width(&right));
-        if gap >= 2 {
+        let used = width(&left) + width(&right);
+        let gap = (self.columns.min(WIDTH) - 1).saturating_sub(used).max(2);
+        if used + gap < self.columns {
             out.push_str(&format!("{shown}{}{right}\n", blanks(gap)));
         } else {
             out.push_str(&format!("{shown}\n  {right}\n"));
@@ -276,23 +280,46 @@ impl Page<'_> {
         }
         let mut entries = Vec::new();
         self.children(rows, 0, &mut entries);
+        let pid_end = self.pid_end(&entries);
+        let beside = self.columns.saturating_sub(pid_end + TO_REASON + 1);
         if entries.iter().any(|entry| !entry.restarts.is_empty()) {
-            let columns = format!("{:>PID$}{:>FOR$}{:>RESTARTS$}", "pid", "for", "restarts");
+            let columns = format!("{:>pid_end$}{:>FOR$}{:>RESTARTS$}", "pid", "for", "restarts");
             out.push_str(&self.style.paint(Colour::Dim, &columns));
             out.push('\n');
         }
         for entry in &entries {
-            if self.columns < WIDTH {
-                self.lay_out(entry, &[], out);
+            let reason = self.style.text(&entry.reason);
+            if self.columns < WIDTH && (beside == 0 || width(&reason) > beside) {
+                self.lay_out(entry, pid_end, &[], out);
                 let front = format!("{}   ", format!("{} ", self.style.line()).repeat(entry.depth + 1));
                 let room = self.columns.saturating_sub(width(&front) + 1).max(20);
-                for line in wrap(&self.style.text(&entry.reason), room) {
+                for line in wrap(&reason, room) {
                     out.push_str(&format!("{front}{line}\n"));
                 }
                 continue;
             }
-            self.lay_out(entry, &wrap(&self.style.text(&entry.reason), WIDTH - 1 - REASON), out);
+            self.lay_out(entry, pid_end, &wrap(&reason, beside), out);
         }
+    }
+
+    /// Returns the furthest that the pid column can end if a row is to fit on one line.
+    fn max_pid_end(&self) -> usize {
+        PID.min(self.columns.saturating_sub(FOR + RESTARTS + 1))
+    }
+
+    /// Returns where the pid column ends. In a narrow terminal it follows the longest name, to leave space for the reasons.
+    fn pid_end(&self, entries: &[Entry]) -> usize {
+        if self.columns >= WIDTH {
+            return PID;
+        }
+        let needed = |entry: &Entry| {
+            let label = 2 * entry.depth + 2 + width(&entry.name);
+            match &entry.strategy {
+                Some(strategy) => STRATEGY.max(label + 1) + width(strategy),
+                None => label + 2 + width(&entry.pid),
+            }
+        };
+        entries.iter().map(needed).max().unwrap_or(0).min(self.max_pid_end())
     }
 
     /// Entries of all children of `rows[0]`; in a crowd one line for those that are up.
@@ -339,7 +366,7 @@ impl Page<'_> {
         let mut reason = explain(self.status(row), self.now, self.zone);
         let mut strategy = row.strategy.clone().filter(|_| supervisor);
         let begin = STRATEGY.max(2 * depth + 3 + width(&name));
-        if let Some(long) = strategy.take_if(|strategy| begin + width(strategy) > PID) {
+        if let Some(long) = strategy.take_if(|strategy| begin + width(strategy) > self.max_pid_end()) {
             reason = with(&long, &reason);
         }
         Entry {
@@ -358,7 +385,7 @@ impl Page<'_> {
         }
     }
 
-    fn lay_out(&self, entry: &Entry, reason: &[String], out: &mut String) {
+    fn lay_out(&self, entry: &Entry, pid_end: usize, reason: &[String], out: &mut String) {
         let style = self.style;
         let lines = format!("{} ", style.line()).repeat(entry.depth);
         let (unicode, ascii, colour) = entry.mark;
@@ -368,7 +395,7 @@ impl Page<'_> {
         if let Some(strategy) = &entry.strategy {
             let padded =
                 format!("{label}{} {strategy}", blanks((STRATEGY - 1).saturating_sub(width(&label))));
-            if width(&padded) <= PID {
+            if width(&padded) <= pid_end {
                 label = padded;
             }
         }
@@ -379,20 +406,20 @@ impl Page<'_> {
             line + "\n"
         };
         let columns = format!("{:>FOR$}{:>RESTARTS$}", entry.lasted, entry.restarts);
-        let room = PID
+        let room = pid_end
             .checked_sub(width(&label) + width(&entry.pid))
             .filter(|room| *room > 0 || entry.pid.is_empty());
         let mut line = match room {
             Some(room) => format!("{label}{}{}{columns}", blanks(room), entry.pid),
             None => {
                 out.push_str(&painted(&label));
-                let pid = PID.saturating_sub(width(&lines) + 1);
+                let pid = pid_end.saturating_sub(width(&lines) + 1);
                 format!("{lines}{}{:>pid$}{columns}", style.line(), entry.pid)
             }
         };
         let more = reason.split_off(reason.len().min(1));
         if let Some(text) = reason.first() {
-            line.push_str(&blanks(REASON.saturating_sub(width(&line)).max(1)));
+            line.push_str(&blanks((pid_end + TO_REASON).saturating_sub(width(&line)).max(1)));
             line.push_str(text);
         }
         match room {
@@ -404,7 +431,10 @@ impl Page<'_> {
         }
         for text in more {
             let front = format!("{lines}{}", style.line());
-            out.push_str(&format!("{front}{}{text}\n", blanks(REASON.saturating_sub(width(&front)))));
+            out.push_str(&format!(
+                "{front}{}{text}\n",
+                blanks((pid_end + TO_REASON).saturating_sub(width(&front)))
+            ));
         }
     }
 

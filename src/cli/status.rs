@@ -1,26 +1,33 @@
 //! `woodward status`.
 
+use std::collections::hash_map::Entry;
+use std::collections::{HashMap, HashSet};
+use std::iter::successors;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use super::cluster;
 use super::detail;
 use super::last::{self, Last, MAX_TREE_AGE};
+use super::logs::paths::{Scope, Selected};
 use super::page::{Page, clause, columns, page};
-use super::style::{Style, WIDTH, watch, wrap};
+use super::selection::is_pattern;
+use super::style::{Style, watch, wrap};
 use super::target::{self, Target};
 use crate::control::client::{Client, Endpoint, encode};
 use crate::control::message::Shown;
 use crate::diagnostic::durations::lasted;
 use crate::os::clock;
 use crate::record::condition::{Condition, Report, Verdict};
+use crate::record::format::parent;
 use crate::report::{self, Code, Failure};
 
-/// Show the condition of all services, or one service in detail
+/// Show the condition of all services, or the named ones in detail
 #[derive(clap::Args)]
 pub struct Args {
-    /// A service or supervisor: its path, or any unique suffix of it
-    path: Option<String>,
+    /// Services or supervisors: paths, unique endings of paths, or patterns such as 'site/web*' [default: all]
+    #[arg(value_name = "PATH")]
+    paths: Vec<String>,
     /// List every service, even in large groups
     #[arg(long)]
     all: bool,
@@ -61,12 +68,74 @@ struct Shows {
 }
 
 fn show(args: &Args) -> Result<Shows, Failure> {
+    match args.paths.as_slice() {
+        [] => show_path(args, None),
+        [path] if !is_pattern(path) => show_path(args, Some(path)),
+        _ => several(args),
+    }
+}
+
+/// Shows everything that the paths and patterns select, each once and in the order of the arguments.
+fn several(args: &Args) -> Result<Shows, Failure> {
+    let client = args.target.client();
+    let mut reports: HashMap<PathBuf, Report> = HashMap::new();
+    let (mut parts, mut seen, mut failure) = (Vec::new(), HashSet::new(), None);
+    // Each argument is resolved separately, because one may name a running tree and the next a tree that has exited.
+    for asked in &args.paths {
+        let scope = Scope {
+            paths: std::slice::from_ref(asked),
+            state: args.state.as_deref(),
+            target: &args.target,
+            follow: false,
+            missing: "its services are missing",
+        };
+        match scope.select(client.as_ref().map_err(Failure::clone))? {
+            Selected::Running(client, queries) => {
+                for (endpoint, paths) in queries {
+                    let whole = match reports.entry(endpoint.socket.clone()) {
+                        Entry::Occupied(entry) => entry.into_mut(),
+                        Entry::Vacant(entry) => entry.insert(client.get(endpoint, "/v1/status")?),
+                    };
+                    for path in paths.into_iter().filter(|path| seen.insert(path.clone())) {
+                        let report = whole.subtree(&path);
+                        let text = if args.json {
+                            String::new()
+                        } else {
+                            details(args, client, endpoint, &path, &report)?
+                        };
+                        parts.push((path, report, text));
+                    }
+                }
+            }
+            Selected::Stored { known, paths, failure: absent } => {
+                for path in paths.into_iter().filter(|path| seen.insert(path.clone())) {
+                    let (last, path) = last::locate(&known, &path)?;
+                    let report = last.report().subtree(&path);
+                    let text = draw_last(args, last, &report, true);
+                    parts.push((path, report, text));
+                }
+                failure.get_or_insert(absent);
+            }
+        }
+    }
+    let text = if args.json {
+        let is_top =
+            |path: &str| !successors(parent(path), |path| parent(path)).any(|above| seen.contains(above));
+        json(&merged(parts.into_iter().filter(|(path, ..)| is_top(path)).map(|(_, report, _)| report)))?
+    } else {
+        parts.into_iter().map(|(.., text)| text).collect::<Vec<_>>().join("\n")
+    };
+    Ok(Shows { text, failure })
+}
+
+/// Shows one path in detail, or everything if there is none.
+fn show_path(args: &Args, path: Option<&str>) -> Result<Shows, Failure> {
     let client = match args.target.client() {
         Ok(client) => client,
         Err(failure) if failure.code == Code::NoDaemon => {
-            return not_running(args, &[], failure.clone(), failure);
+            return not_running(args, path, &[], failure.clone(), failure);
         }
-        Err(failure) if failure.code == Code::TryAgain && args.path.is_none() => {
+        Err(failure) if failure.code == Code::TryAgain && path.is_none() => {
             let absent = absent(args, &[], true);
             let text = match args.json {
                 _ if absent.is_empty() => return Err(failure),
@@ -77,24 +146,21 @@ fn show(args: &Args) -> Result<Shows, Failure> {
         }
         Err(failure) => return Err(failure),
     };
-    let text = match &args.path {
+    let text = match path {
         Some(path) => one(args, &client, path),
         None => all(args, &client),
     };
     match text {
         Ok(text) => {
-            let silent = client.silent().filter(|_| args.path.is_none());
+            let silent = client.silent().filter(|_| path.is_none());
             Ok(Shows { text, failure: silent.map(|silent| silent.clone().into()) })
         }
         // Perhaps a path of a tree whose own daemon does not run; what another node has is no affair of an old life here.
         Err(failure)
             if failure.code == Code::Usage
-                && args
-                    .path
-                    .as_ref()
-                    .is_some_and(|path| cluster::place_of_unknown(&client, path).is_none()) =>
+                && path.is_some_and(|path| cluster::place_of_unknown(&client, path).is_none()) =>
         {
-            not_running(args, &running(&client), last::absent(), failure)
+            not_running(args, path, &running(&client), last::absent(), failure)
         }
         Err(failure) => Err(failure),
     }
@@ -176,22 +242,34 @@ fn one(args: &Args, client: &Client, asked: &str) -> Result<String, Failure> {
     if args.json {
         return json(&report);
     }
-    let shown: Shown = client.get(endpoint, &format!("/v1/show/{}", encode(&path)))?;
+    details(args, client, endpoint, &path, &report)
+}
+
+/// Returns the detailed view of `path`, whose subtree is `report`.
+fn details(
+    args: &Args,
+    client: &Client,
+    endpoint: &Endpoint,
+    path: &str,
+    report: &Report,
+) -> Result<String, Failure> {
+    let shown: Shown = client.get(endpoint, &format!("/v1/show/{}", encode(path)))?;
     let shown = Shown { rows: report.rows.clone(), ..shown };
-    let looks = detail::Looks { now: clock::wall(), zone: clock::zone, style: Style::here() };
+    let looks =
+        detail::Looks { now: clock::wall(), zone: clock::zone, columns: columns(), style: Style::here() };
     let subtree = match report.rows.len() {
         0 | 1 => String::new(),
-        _ => draw(args, endpoint, &report, client.endpoints().len() > 1),
+        _ => draw(args, endpoint, report, client.endpoints().len() > 1),
     };
     let verdict = report.iter().next().map_or_else(Verdict::unknown, |top| top.verdict.clone());
-    let away = cluster::place(client, endpoint, &path);
+    let away = cluster::place(client, endpoint, path);
     let away = away.map_or(String::new(), |(_, line)| hanging(&line).join("\n") + "\n\n");
     Ok(away + &detail::detail(&shown, &verdict, &subtree, looks))
 }
 
 /// A text in lines of the page; all but the first are indented.
 fn hanging(text: &str) -> Vec<String> {
-    let lines = wrap(text, WIDTH - 2).into_iter().enumerate();
+    let lines = wrap(text, columns() - 2).into_iter().enumerate();
     lines.map(|(n, line)| if n == 0 { line } else { format!("  {line}") }).collect()
 }
 
@@ -223,13 +301,19 @@ fn json(report: &Report) -> Result<String, Failure> {
 
 /// What was last known of trees that are not `running`, from the history, with the failure `absent`; if there is nothing
 /// to be shown, `unknown` is the failure.
-fn not_running(args: &Args, running: &[String], absent: Failure, unknown: Failure) -> Result<Shows, Failure> {
+fn not_running(
+    args: &Args,
+    path: Option<&str>,
+    running: &[String],
+    absent: Failure,
+    unknown: Failure,
+) -> Result<Shows, Failure> {
     let mut known = last::known(args.state.as_deref(), args.target.is_settled());
     known.retain(|last| last.rows.first().is_some_and(|root| !running.contains(&root.path)));
     if known.is_empty() {
         return Err(unknown);
     }
-    let text = match &args.path {
+    let text = match path {
         Some(asked) => {
             let Ok((last, path)) = last::locate(&known, asked) else { return Err(unknown) };
             let report = last.report().subtree(&path);

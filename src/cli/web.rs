@@ -23,32 +23,35 @@ use crate::web::listen::{Certificate, Connections};
 use crate::web::live::Live;
 use crate::web::server::{self, is_loopback};
 
-/// Serves a page to look at trees and to steer them
+/// Serve the web console, or manage its accounts
 ///
-/// It speaks to the daemons of this host as the user who starts it. Where there
-/// are accounts, people log in; else the link that is printed lets in whoever
-/// has it.
+/// The console connects to the daemons on this host as the user who starts it.
+/// If accounts exist, users log in. Otherwise anyone who has the printed link
+/// has access.
 #[derive(clap::Args)]
-#[command(after_help = "woodward settings shows all web_… that --set takes.")]
+#[command(after_help = "Run `woodward settings` to list the web_* settings that --set accepts.")]
 pub struct Args {
-    /// Address and port, such as 127.0.0.1:8470 [setting web_listen]
+    /// Listen on this address, such as 127.0.0.1:8470 [setting web_listen]
     #[arg(long, value_name = "ADDRESS")]
     listen: Option<String>,
     /// Change a setting, such as web_names=acs.example
     #[arg(long, value_name = "KEY=VALUE", value_parser = variable)]
     set: Vec<Flag>,
-    /// Add an account, or change it; the password is read from standard input
+    /// Add or change an account; reads the password from standard input
     #[arg(long, value_name = "NAME", requires = "role", conflicts_with = "remove_user")]
     add_user: Option<String>,
     /// With --add-user: viewer, operator or admin
     #[arg(long, value_name = "ROLE", value_parser = Role::read, requires = "add_user")]
     role: Option<Role>,
-    /// With --add-user: only a proxy lets them in
+    /// With --add-user: allow login only through a proxy
     #[arg(long, requires = "add_user")]
     no_password: bool,
     /// Remove an account
     #[arg(long, value_name = "NAME")]
     remove_user: Option<String>,
+    /// List the accounts and their roles
+    #[arg(long, conflicts_with_all = ["add_user", "remove_user"])]
+    list_users: bool,
     /// The directory that was given to `run --state`
     #[arg(long, value_name = "DIR")]
     state: Option<PathBuf>,
@@ -70,10 +73,26 @@ fn web(mut args: Args) -> Result<Code, Failure> {
     let named = file.is_some();
     let file = file.unwrap_or_else(accounts::usual);
     let wrong = |error: accounts::AccountsError| Failure::new(Code::Config, error.to_string());
+    if args.list_users {
+        let all = if file.try_exists().unwrap_or(true) {
+            accounts::list(&file).map_err(wrong)?
+        } else {
+            Vec::new()
+        };
+        if all.is_empty() {
+            say(format_args!("no accounts in {}", file.display()));
+        }
+        let longest = all.iter().map(|(name, ..)| name.len()).max().unwrap_or(0);
+        for (name, role, has_password) in all {
+            let login = if has_password { "password" } else { "proxy only" };
+            report::print(&format!("{name:<longest$}  {:<8}  {login}\n", role.name()));
+        }
+        return Ok(Code::Done);
+    }
     if let (Some(name), Some(role)) = (&args.add_user, args.role) {
         let password = if args.no_password { None } else { Some(password(name)?) };
         accounts::add(&file, name, role, password.as_deref()).map_err(wrong)?;
-        report::print(&format!("{name} is {} now: {}\n", role.name(), file.display()));
+        report::print(&format!("saved account {name} with role {} in {}\n", role.name(), file.display()));
         return Ok(Code::Done);
     }
     if let Some(name) = &args.remove_user {
@@ -102,14 +121,13 @@ fn serve(
     state: Option<PathBuf>,
 ) -> Result<Code, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime =
-        runtime.map_err(|error| Failure::new(Code::Failed, format!("cannot serve a page: {error}")))?;
+    let runtime = runtime
+        .map_err(|error| Failure::new(Code::Failed, format!("cannot start the web console: {error}")))?;
     let (listen, certificate) = (settings.web_listen, certificate(settings)?);
     if !is_loopback(listen) && certificate.is_none() {
-        let message =
-            format!("cannot listen on {listen} without https: passwords could be read on their way");
+        let message = format!("cannot listen on {listen} without HTTPS: passwords would be sent unencrypted");
         return Err(Failure::new(Code::Config, message)
-            .hint("web_certificate and web_key, or a proxy on this host and web_listen on loopback"));
+            .hint("set web_certificate and web_key, or listen on loopback behind a proxy on this host"));
     }
     let proxy = proxy(settings)?;
     let host = Host::here(settings);
@@ -133,7 +151,7 @@ fn serve(
         // Whoever started it may not want to know.
         let _ = sd_notify::notify(&[NotifyState::Ready]);
         let served = server::serve(connections, access, Live::with_history(socket, host, history)).await;
-        served.map_err(|error| Failure::new(Code::Failed, format!("cannot go on serving: {error}")))?;
+        served.map_err(|error| Failure::new(Code::Failed, format!("cannot continue serving: {error}")))?;
         Ok(Code::Done)
     })
 }
@@ -145,7 +163,7 @@ fn certificate(settings: &Settings) -> Result<Option<Certificate>, Failure> {
         (Some(certificate), Some(key)) => Ok(Some(Certificate { certificate, key })),
         _ => Err(Failure::new(
             Code::Config,
-            "cannot speak https: web_certificate and web_key are needed, and only one is set",
+            "cannot use HTTPS: only one of web_certificate and web_key is set",
         )),
     }
 }
@@ -157,7 +175,10 @@ fn proxy(settings: &Settings) -> Result<Option<Proxy>, Failure> {
     }
     let header = HeaderName::from_bytes(settings.web_proxy_header.as_bytes());
     let header = header.map_err(|_| {
-        config(format!("cannot use the header {:?}: no such name", settings.web_proxy_header))
+        config(format!(
+            "cannot use the header {:?}: it is not a valid header name",
+            settings.web_proxy_header
+        ))
     })?;
     let file = settings.web_proxy_secret.clone();
     let warn = |why: &str| say(format_args!("warning: {why}"));
@@ -168,13 +189,14 @@ fn proxy(settings: &Settings) -> Result<Option<Proxy>, Failure> {
 fn secret_of_proxy(file: &Path) -> Result<String, Failure> {
     let config = |message: String| Failure::new(Code::Config, message);
     let text = settings::file::text(file).map_err(|error| {
-        config(format!("cannot read the secret of the proxy, {}: {error}", file.display()))
-            .hint("web_proxy_secret: without it, whoever can connect could say to be anybody")
+        config(format!("cannot read the proxy secret {}: {error}", file.display()))
+            .hint("set web_proxy_secret to a file with a secret; without one, any client could claim to be any user")
     })?;
     let secret = text.lines().next().unwrap_or_default().trim().to_owned();
     if secret.len() < 16 {
-        let message = format!("cannot use the secret in {}: it has less than 16 letters", file.display());
-        return Err(config(message).hint("openssl rand -hex 32"));
+        let message =
+            format!("cannot use the secret in {}: it is shorter than 16 characters", file.display());
+        return Err(config(message).hint("generate one with `openssl rand -hex 32`"));
     }
     Ok(secret)
 }
@@ -192,7 +214,7 @@ fn password(name: &str) -> Result<String, Failure> {
     };
     let shown = input.is_terminal().then(|| tcgetattr(&input)).transpose().map_err(|error| cannot(&error))?;
     if let Some(shown) = &shown {
-        say_as_it_is(format_args!("password of {name}: "));
+        say_as_it_is(format_args!("password for {name}: "));
         let mut hidden = shown.clone();
         hidden.local_flags.remove(LocalFlags::ECHO);
         tcsetattr(&input, SetArg::TCSANOW, &hidden).map_err(|error| cannot(&error))?;

@@ -20,19 +20,20 @@ use crate::record::why::{Known, Why, explain};
 use crate::report::{self, Code, Failure};
 use crate::runtime::view::{Kind, Row, State};
 
-/// Explains the last change of a child, and what comes next
+/// Explain why a service is in its state and what happens next
 #[derive(clap::Args)]
 pub struct Args {
-    /// A child or supervisor: its path or any unique end of it [default: what
-    /// needs somebody first, else what happened last]
-    path: Option<String>,
-    /// The same as an object
+    /// Services or supervisors: paths or unique endings of paths [default: the
+    /// most urgent problem, or else the latest incident]
+    #[arg(value_name = "PATH")]
+    paths: Vec<String>,
+    /// Print a JSON object, or an array of objects for several paths
     #[arg(long)]
     json: bool,
-    /// The same as a picture, in SVG
+    /// Print a timeline of one incident as SVG
     #[arg(long, conflicts_with = "json")]
     svg: bool,
-    /// Where `run --state` put the history
+    /// The directory that was given to `run --state`
     #[arg(long, value_name = "DIR")]
     state: Option<PathBuf>,
     #[command(flatten)]
@@ -41,23 +42,65 @@ pub struct Args {
 
 /// Explains it.
 pub fn run(args: Args) -> ExitCode {
-    report::end(why(&args))
+    report::end(match args.paths.as_slice() {
+        [] | [_] => why(&args, args.paths.first().map(String::as_str), &mut |why| print(&args, why)),
+        _ => several(&args),
+    })
 }
 
-fn why(args: &Args) -> Result<Code, Failure> {
+/// Prints an explanation or collects it.
+type Output<'a> = &'a mut dyn FnMut(&Why) -> Result<(), Failure>;
+
+/// Explains each path in turn. A path that cannot be explained does not stop the others, and the first failure determines
+/// the exit code.
+fn several(args: &Args) -> Result<Code, Failure> {
+    if args.svg {
+        return Err(Failure::usage("cannot draw several incidents in one picture")
+            .hint("run `woodward why --svg` once for each path"));
+    }
+    let (mut all, mut failures) = (Vec::new(), Vec::<Failure>::new());
+    for (n, path) in args.paths.iter().enumerate() {
+        if n > 0 && !args.json {
+            report::print("\n");
+        }
+        let result = why(args, Some(path), &mut |why| {
+            if args.json {
+                all.push(why.clone());
+                return Ok(());
+            }
+            print(args, why)
+        });
+        if let Err(failure) = result
+            && !failures.iter().any(|known| known.to_string() == failure.to_string())
+        {
+            failures.push(failure);
+        }
+    }
+    if !all.is_empty() {
+        print_json(&all)?;
+    }
+    for failure in &failures {
+        failure.report();
+    }
+    Ok(failures.first().map_or(Code::Done, |failure| failure.code))
+}
+
+fn why(args: &Args, asked: Option<&str>, output: Output<'_>) -> Result<Code, Failure> {
     let zone = clock::zone(clock::wall());
     let client = match args.target.client() {
         Ok(client) => client,
-        Err(failure) if failure.code == Code::NoDaemon => return last_known(args, zone, failure),
+        Err(failure) if failure.code == Code::NoDaemon => {
+            return last_known(args, asked, zone, failure, output);
+        }
         Err(failure) => return Err(failure),
     };
-    let (endpoint, path) = match &args.path {
+    let (endpoint, path) = match asked {
         Some(asked) => match client.locate(asked) {
             Ok(found) => found,
             Err(unknown) if cluster::place_of_unknown(&client, asked).is_some() => {
                 return Err(cluster::not_here(&client, asked, unknown));
             }
-            Err(unknown) => return of_another(args, &client, asked, zone, unknown.into()),
+            Err(unknown) => return of_another(args, &client, asked, zone, unknown.into(), output),
         },
         None => foremost(&client)?,
     };
@@ -68,16 +111,16 @@ fn why(args: &Args) -> Result<Code, Failure> {
         && let Some((name, line)) = cluster::place(&client, endpoint, &path)
     {
         report::print(&format!(
-            "{line}\nwoodward cluster why {name} says more; what happened here before:\n\n"
+            "{line}\nwoodward cluster why {name} has the details. Earlier on this node:\n\n"
         ));
     }
-    print(args, &why)?;
+    output(&why)?;
     Ok(Code::Done)
 }
 
 /// Whom it is about when nobody is named, of all trees.
 fn foremost(client: &Client) -> Result<(&Endpoint, String), Failure> {
-    const MISSING: &str = "what happened there may matter more";
+    const MISSING: &str = "its trees may have more urgent problems";
     warn_if_silent(client, MISSING);
     let told = hear_each(client.endpoints(), MISSING, |endpoint| {
         let rows: Vec<Row> = client.get(endpoint, "/v1/status")?;
@@ -88,7 +131,7 @@ fn foremost(client: &Client) -> Result<(&Endpoint, String), Failure> {
     let rank = |(_, subject): &(&Endpoint, Subject)| (subject.urgent, subject.at);
     let most = told.into_iter().flatten().rev().max_by_key(rank);
     most.map(|(endpoint, subject)| (endpoint, subject.path))
-        .ok_or_else(|| Failure::usage("cannot explain anything: no tree runs").hint("woodward status"))
+        .ok_or_else(|| Failure::usage("cannot explain anything: no tree is running").hint("woodward status"))
 }
 
 /// Whom to explain.
@@ -152,7 +195,11 @@ fn print(args: &Args, why: &Why) -> Result<(), Failure> {
         report::print(&lines.concat());
         return Ok(());
     }
-    match serde_json::to_string_pretty(&why) {
+    print_json(why)
+}
+
+fn print_json(value: &impl serde::Serialize) -> Result<(), Failure> {
+    match serde_json::to_string_pretty(value) {
         Ok(text) => report::print(&(text + "\n")),
         Err(error) => return Err(Failure::new(Code::Failed, format!("cannot write JSON: {error}"))),
     }
@@ -166,20 +213,29 @@ fn of_another(
     asked: &str,
     zone: i32,
     unknown: Failure,
+    output: Output<'_>,
 ) -> Result<Code, Failure> {
     let known = last::known(args.state.as_deref(), args.target.is_settled());
     match last::locate(&known, asked) {
-        Ok((_, path)) if unknown.code == Code::Usage => last_known(args, zone, last::gone(client, &path)),
+        Ok((_, path)) if unknown.code == Code::Usage => {
+            last_known(args, Some(asked), zone, last::gone(client, &path), output)
+        }
         _ => Err(unknown),
     }
 }
 
 /// From the history, if there is one; that no daemon was reached is a failure all the same.
-fn last_known(args: &Args, zone: i32, failure: Failure) -> Result<Code, Failure> {
+fn last_known(
+    args: &Args,
+    asked: Option<&str>,
+    zone: i32,
+    failure: Failure,
+    output: Output<'_>,
+) -> Result<Code, Failure> {
     let known = last::known(args.state.as_deref(), args.target.is_settled());
     let Some(seen) = known.iter().map(|last| last.seen).max() else { return Err(failure) };
     let now = clock::wall();
-    let (last, path) = match &args.path {
+    let (last, path) = match asked {
         Some(asked) => last::locate(&known, asked)?,
         // Of the trees that ran last.
         None => {
@@ -194,7 +250,7 @@ fn last_known(args: &Args, zone: i32, failure: Failure) -> Result<Code, Failure>
     if !args.json && !args.svg {
         report::print(&format!("not running; last seen {} ago\n", lasted(now.saturating_sub(last.seen))));
     }
-    print(args, &explain(&Known { path: &path, facts: last.facts(), rows: &[], lines: &[], now, zone }))?;
+    output(&explain(&Known { path: &path, facts: last.facts(), rows: &[], lines: &[], now, zone }))?;
     Err(failure)
 }
 

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! `-` is no password: such a person is let in by a proxy only. The file is read again when it has changed; if it is wrong
-//! then, the accounts stay as they were.
+//! then, the the previous accounts remain in effect.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -112,7 +112,7 @@ impl Accounts {
                     warn_if_none(&self.file, &accounts);
                     known.1 = Arc::new(accounts);
                 }
-                Err(error) => say(format_args!("{error}\nwarning: accounts stay as they were")),
+                Err(error) => say(format_args!("{error}\nwarning: the previous accounts remain in effect")),
             }
         }
         known.1.clone()
@@ -167,6 +167,11 @@ pub fn add(file: &Path, name: &str, role: Role, password: Option<&str>) -> Resul
         None => "-".to_owned(),
     };
     change(file, name, Some(&format!("{name} {} {hash}", role.name()))).map(drop)
+}
+
+/// Returns the name and role of every account in the file, and whether it has a password.
+pub(crate) fn list(file: &Path) -> Result<Vec<(String, Role, bool)>, AccountsError> {
+    Ok(load(file)?.into_iter().map(|account| (account.name, account.role, account.hash.is_some())).collect())
 }
 
 /// Removes an account; false: there was none.
@@ -271,7 +276,7 @@ fn read(text: &str) -> Result<Vec<Account>, Vec<(usize, String)>> {
         }
         match account(&words) {
             Ok(account) if accounts.iter().any(|other| other.name == account.name) => {
-                faults.push((at + 1, format!("{} is there already", account.name)));
+                faults.push((at + 1, format!("{} is already defined", account.name)));
             }
             Ok(account) => accounts.push(account),
             Err(why) => faults.push((at + 1, why)),
@@ -282,7 +287,9 @@ fn read(text: &str) -> Result<Vec<Account>, Vec<(usize, String)>> {
 
 fn account(words: &[&str]) -> Result<Account, String> {
     let [name, role, hash] = words else {
-        return Err("no account; allowed: NAME ROLE PASSWORD, as --add-user writes them".to_owned());
+        return Err(
+            "this line is not an account; allowed: NAME ROLE PASSWORD, as --add-user writes them".to_owned()
+        );
     };
     if let Some(why) = wrong_name(name) {
         return Err(why);
@@ -299,7 +306,7 @@ fn account(words: &[&str]) -> Result<Account, String> {
 fn wrong_name(name: &str) -> Option<String> {
     let allowed = |c: char| c.is_alphanumeric() || "._@-".contains(c);
     let good = !name.is_empty() && name.len() <= 64 && name.chars().all(allowed);
-    (!good).then(|| format!("\"{name}\" is no name; allowed: letters, digits and . _ @ -"))
+    (!good).then(|| format!("\"{name}\" is not a valid name; allowed: letters, digits and . _ @ -"))
 }
 
 #[cfg(test)]
@@ -405,9 +412,9 @@ mod tests {
             Accounts::open(&file).unwrap_err().to_string().replace(&format!("{}", file.display()), "F");
         insta::assert_snapshot!(error, @r#"
         F:2: error: unknown role "opertor", did you mean "operator"?; allowed: viewer, operator, admin
-        F:4: error: no account; allowed: NAME ROLE PASSWORD, as --add-user writes them
-        F:6: error: "c/d" is no name; allowed: letters, digits and . _ @ -
-        F:7: error: ana is there already
+        F:4: error: this line is not an account; allowed: NAME ROLE PASSWORD, as --add-user writes them
+        F:6: error: "c/d" is not a valid name; allowed: letters, digits and . _ @ -
+        F:7: error: ana is already defined
         F:8: error: eve has no hashed password; allowed: what --add-user writes, or -
         cannot use F: 5 errors
         "#);

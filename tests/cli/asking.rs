@@ -148,7 +148,7 @@ fn is_up_says_it_with_its_exit_code() {
     let bed = Bed::up(TREE);
     assert_eq!(check(&bed, &["is-up"], 0, &[]), "");
     bed.ask(&["stop", "web"]);
-    check(&bed, &["is-up"], 1, &["cannot find everything up: t/web", "woodward why t/web"]);
+    check(&bed, &["is-up"], 1, &["not everything is up: t/web", "woodward why t/web"]);
     assert_eq!(bed.client(&["is-up"]).stdout, b"");
     check(&bed, &["is-up", "pair"], 0, &[]);
     check(&bed, &["is-up", "--json"], 1, &["{\"up\":false,\"missing\":[\"t/web\"]}"]);

@@ -8,6 +8,7 @@ mod guarantees;
 mod logs;
 mod refusing;
 mod secrets;
+mod several;
 
 use std::process::Output;
 

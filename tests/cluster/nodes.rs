@@ -207,7 +207,7 @@ fn a_group_runs_on_one_node_and_its_death_brings_it_up_on_another() {
 
     // What is recorded of its life here is told as that, and not as how it is now.
     let why = nodes.nodes[0].ask(&["why", "g/a"]);
-    let (now, before) = why.split_once("what happened here before:\n\n").expect(&why);
+    let (now, before) = why.split_once("Earlier on this node:\n\n").expect(&why);
     assert!(now.starts_with("g: on n1 for ") && now.contains("woodward cluster why g"), "{why}");
     assert!(before.starts_with("g/a "), "{why}");
     assert!(nodes.nodes[1].ask(&["why", "g/a"]).starts_with("g/a "), "it is here");

@@ -186,7 +186,7 @@ fn a_role_does_what_it_may_and_the_record_says_who_it_was() {
     let refused = console.ask("POST /v1/restart?path=t/b", &[&viewer], "");
     assert_eq!(refused.status, 403);
     assert!(
-        refused.json()["error"].as_str().is_some_and(|error| error.contains("it takes the role operator"))
+        refused.json()["error"].as_str().is_some_and(|error| error.contains("it requires the role operator"))
     );
     let generation = bed.generation("t/b");
     assert_eq!(console.status("POST /v1/restart?path=t/b&text=lenses", &[&operator]), 200);
@@ -406,7 +406,7 @@ fn what_cannot_be_served_is_said_with_a_remedy() {
         (out.status.code(), String::from_utf8_lossy(&out.stderr).into_owned())
     };
     let (code, text) = output(&["--listen", "0.0.0.0:0"]);
-    assert!(code == Some(78) && text.contains("without https") && text.contains("hint: "), "{text}");
+    assert!(code == Some(78) && text.contains("without HTTPS") && text.contains("hint: "), "{text}");
     let (code, text) = output(&["--listen", "8470"]);
     assert!(code == Some(78) && text.contains("allowed: \"127.0.0.1:8470\""), "{text}");
     let file = bed.write("accounts", "ana oprator -\nben\n");
@@ -480,4 +480,17 @@ fn as_a_unit_it_starts_when_somebody_has_an_account() {
     let text = bed.sh("curl -sS -u ana:word http://127.0.0.1:8470/metrics");
     assert!(text.contains("woodward_child_up{tree=\"t\",path=\"t/a\"} 1"), "{text}");
     bed.sh("curl -sSf -u ana:word -X POST 'http://127.0.0.1:8470/v1/restart?path=t/b'");
+}
+
+#[test]
+fn accounts_are_listed_without_their_password_hashes() {
+    let bed = Bed::new();
+    let list = |file: &str| {
+        let output = bed.command().args(["web", "--set", file, "--list-users"]).output().expect("it starts");
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    };
+    assert_eq!(list(&format!("web_accounts={}", bed.path().join("accounts").display())), "");
+    let expected = "ana   operator  password\nvic   viewer    password\ncarl  admin     proxy only\n";
+    assert_eq!(list(&accounts(&bed)), expected);
 }

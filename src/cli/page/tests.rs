@@ -320,3 +320,36 @@ fn a_child_is_shown_however_deep_it_is() {
     let page = render(&rows, false, Style::plain(true));
     assert!(page.contains("● deep") && page.contains("4211"), "{page}");
 }
+
+#[test]
+fn the_page_adapts_to_the_width_of_the_terminal() {
+    let long = "killed by SIGKILL, 4 times in 10m, which is more than the limit allows";
+    let rows = [
+        supervisor("t", "one_for_one", DAYS),
+        Row { reason: Some("exit 1".to_owned()), ..service("t/db", State::Up, 4211, 60) },
+        Row { reason: Some(long.to_owned()), ..service("t/web", State::Parked, 0, 3) },
+    ];
+    let line = |columns, name: &str| {
+        let text = page(&Page {
+            rows: &rows,
+            conditions: &conditions(&rows),
+            host: "gas01",
+            daemon: "woodward 0.1",
+            left: None,
+            columns,
+            now: NOW,
+            zone: 0,
+            all: false,
+            others: false,
+            style: Style::plain(true),
+        });
+        assert!(text.lines().all(|line| width(line) <= columns), "{text}");
+        text.lines().find(|line| line.contains(name)).expect("the row is shown").to_owned()
+    };
+    assert!(line(160, "! web").ends_with(long));
+    for columns in [40, 60, 79] {
+        let db = line(columns, "● db");
+        assert!(db.contains("4211") && db.ends_with("exit 1"), "{db}");
+        assert!(!line(columns, "! web").contains("parked"));
+    }
+}
