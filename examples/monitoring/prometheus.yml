@@ -1,4 +1,4 @@
-# Prometheus watches the trees of a host through `woodward web`. The account is a viewer's:
+# Prometheus scrapes `woodward web`. Create an account with the viewer role for it:
 #   woodward web --add-user prometheus --role viewer
 global:
   scrape_interval: 15s

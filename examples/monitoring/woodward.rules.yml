@@ -1,4 +1,4 @@
-# What a person should know of trees under woodward. `critical` is for now, `warning` for today.
+# Alerts for woodward. `critical` needs immediate action; `warning` can wait for working hours.
 groups:
   - name: woodward
     rules:
@@ -7,7 +7,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: No daemon answers on {{ $labels.instance }}
+          summary: No daemon responds on {{ $labels.instance }}
           description: "woodward has exited or hangs, so no service is supervised. On the host: woodward status"
 
       - alert: WoodwardSilent
@@ -15,8 +15,8 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value }} of the daemons on {{ $labels.instance }} do not answer"
-          description: "Nothing is known of their trees. On the host: woodward status"
+          summary: "{{ $value }} of the daemons on {{ $labels.instance }} do not respond"
+          description: "The state of their trees is unknown. On the host: woodward status"
 
       - alert: WoodwardTreeFailed
         # The path of a tree has no slash. The series remains after the tree's daemon has exited.
@@ -44,7 +44,7 @@ groups:
         expr: woodward_state{state="parked"} == 1
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.path }} has used up its restarts and stays down"
+          summary: "{{ $labels.path }} exceeded its restart limit and is parked"
           description: "woodward why {{ $labels.path }}, then woodward start {{ $labels.path }}"
 
       - alert: WoodwardDown
@@ -70,7 +70,7 @@ groups:
         expr: woodward_restart_intensity > 0 and woodward_restarts_in_period >= woodward_restart_intensity
         labels: { severity: warning }
         annotations:
-          summary: One more crash below {{ $labels.path }}, and it gives up
+          summary: "{{ $labels.path }} will give up at the next crash"
           description: "woodward why {{ $labels.path }}"
 
       - alert: WoodwardUnhealthy
@@ -78,7 +78,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.path }} misses health checks again and again"
+          summary: "{{ $labels.path }} repeatedly fails its health check"
           description: "woodward status {{ $labels.path }}"
 
       - alert: WoodwardMemoryNearLimit
@@ -86,14 +86,14 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.path }} has {{ $value | humanizePercentage }} of its memory"
+          summary: "{{ $labels.path }} uses {{ $value | humanizePercentage }} of its memory limit"
 
       - alert: WoodwardLinesDropped
         expr: increase(woodward_child_dropped_lines_total[1h]) > 0
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.path }} writes more than is recorded"
-          description: "log_rate_limit of its tree file, or a full disk"
+          summary: "{{ $labels.path }} is losing lines of output"
+          description: "Check log_rate_limit in its tree file, and whether the disk is full."
 
       - alert: WoodwardHeldForLong
         expr: woodward_held == 1
@@ -106,12 +106,12 @@ groups:
   - name: woodward-cluster
     rules:
       - alert: WoodwardGroupDown
-        # Each node says it of the whole cluster.
+        # Every node reports this for the whole cluster.
         expr: max by (cluster, group) (woodward_cluster_group_up) == 0
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.group }} is up on no node"
+          summary: "{{ $labels.group }} is not up on any node"
           description: "woodward cluster why {{ $labels.group }}"
 
       - alert: WoodwardGroupDegraded
@@ -127,11 +127,11 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: No beat comes from {{ $labels.node }}
+          summary: No heartbeat from {{ $labels.node }}
 
       - alert: WoodwardStoreMemberDown
         expr: max by (cluster, member) (woodward_cluster_store_up) == 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.member }} of the store cannot be used"
+          summary: "etcd member {{ $labels.member }} is unavailable"

@@ -76,7 +76,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, instance: h, path: t/a, state: parked }
             exp_annotations:
-              summary: t/a has used up its restarts and stays down
+              summary: t/a exceeded its restart limit and is parked
               description: "woodward why t/a, then woodward start t/a"
       - alertname: WoodwardDown
         eval_time: 5m
@@ -118,4 +118,4 @@ tests:
         eval_time: 9m
         exp_alerts:
           - exp_labels: { severity: critical, cluster: c, group: g }
-            exp_annotations: { summary: g is up on no node, description: woodward cluster why g }
+            exp_annotations: { summary: g is not up on any node, description: woodward cluster why g }

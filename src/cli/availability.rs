@@ -19,18 +19,18 @@ use crate::report::{self, Code, Failure};
 /// Causes shown.
 const CAUSES: usize = 8;
 
-/// Shows how much of the time things were up, and why not
+/// Show uptime, outages and their causes
 #[derive(clap::Args)]
 pub struct Args {
-    /// A child or subtree [default: all trees]
+    /// A service or supervisor [default: all trees]
     path: Option<String>,
-    /// Only from then on: 7d (ago), 03:12, 03:12:40
+    /// Start at this time: 7d (ago), 03:12 or 03:12:40
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     since: Option<String>,
-    /// The same as an array, one object per tree asked for
+    /// Print a JSON array with one object per tree
     #[arg(long)]
     json: bool,
-    /// Where `run --state` put the history
+    /// The directory that was given to `run --state`
     #[arg(long, value_name = "DIR")]
     state: Option<PathBuf>,
     #[command(flatten)]
@@ -162,7 +162,7 @@ fn head(found: &Availability, top: &Figures, zone: i32) -> String {
     let mut out = format!("{}: {} up {begin}{from}, {time} ago\n", top.path, percent(top.ratio));
     if top.unknown_ms > 0 {
         let unknown = about(Duration::from_millis(top.unknown_ms));
-        out.push_str(&format!("of {unknown} nobody knows how it was; they count neither way\n"));
+        out.push_str(&format!("the state is unknown for {unknown}, which counts as neither up nor down\n"));
     }
     out
 }

@@ -118,7 +118,7 @@ impl Output<'_> {
             }
             Ok(())
         })?;
-        Err(Failure::new(Code::TryAgain, "cannot follow any longer: the daemon went away"))
+        Err(Failure::new(Code::TryAgain, "cannot follow any longer: the daemon closed the connection"))
     }
 
     fn show_stored(&mut self, known: Vec<Last>, paths: &[String]) {

@@ -10,17 +10,17 @@ use crate::control::places::Kept;
 use crate::control::resolve;
 use crate::report::{self, Code, Failure};
 
-/// Removes what is kept of a tree that does not run
+/// Delete the history of a tree that is not running
 ///
-/// Its history and its last lines, so that `status` shows it no more. Log files
-/// that its tree file names stay. A tree that runs, or of which something lives,
-/// is not forgotten.
+/// This also deletes its last lines of output, and `status` no longer lists the
+/// tree. Log files named in its tree file are kept. The command refuses a tree
+/// that is running or still has processes.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Trees, by their names in `woodward status`
+    /// Tree names, as shown by `woodward status`
     #[arg(value_name = "TREE", required = true)]
     trees: Vec<String>,
-    /// Where `run --state` put the history
+    /// The directory that was given to `run --state`
     #[arg(long, value_name = "DIR")]
     state: Option<PathBuf>,
     #[command(flatten)]
@@ -43,35 +43,37 @@ fn forget(args: &Args) -> Result<(), Failure> {
     for asked in &args.trees {
         let asked = asked.trim_matches('/');
         let Some(of_it) = kept.get(asked) else {
-            let failure = Failure::usage(format!("cannot forget {asked}: nothing is kept of such a tree"));
+            let failure =
+                Failure::usage(format!("cannot forget {asked}: no tree of that name has a history"));
             let has =
                 |kept: &Kept| last::facts(kept).is_some_and(|all| all.iter().any(|fact| fact.path == asked));
             if let Some((first, _)) = kept.iter().find(|(_, kept)| has(kept)) {
                 return Err(failure.hint(format!(
-                    "it ran with {first}, and is forgotten with it: woodward forget {first}"
+                    "it shares its history with {first}; to delete both, run `woodward forget {first}`"
                 )));
             }
             return Err(match resolve::nearest(asked, kept.keys().map(String::as_str)) {
                 Some(near) => failure.hint(format!("did you mean {near}?")),
-                None => failure.hint("woodward status shows what there is"),
+                None => failure.hint("run `woodward status` to list the trees"),
             });
         };
         let facts = last::facts(of_it).unwrap_or_default();
         let runs = |id: &String| id == asked || facts.iter().any(|fact| fact.path == *id);
         let served = of_it.run.as_deref().and_then(woodward_keeper::served).is_some();
         if served || running.iter().any(runs) {
-            return Err(Failure::new(Code::Failed, format!("cannot forget {asked}: it runs"))
+            return Err(Failure::new(Code::Failed, format!("cannot forget {asked}: it is running"))
                 .hint(format!("woodward shutdown {asked}")));
         }
         if let Some(run) = &of_it.run
             && let left @ 1.. = woodward_keeper::noted(run).len()
         {
-            let (es, runs, them) = if left == 1 { ("", "runs", "it") } else { ("es", "run", "them") };
-            let message = format!("cannot forget {asked}: {left} process{es} of it still {runs}");
+            let (es, runs, them) = if left == 1 { ("", "is", "it") } else { ("es", "are", "them") };
+            let message = format!("cannot forget {asked}: {left} process{es} {runs} still running");
             let state = args.state.as_ref().map(|state| format!(" --state {}", state.display()));
             let sweep = format!("woodward sweep {asked}{}", state.unwrap_or_default());
-            return Err(Failure::new(Code::Failed, message)
-                .hint(format!("{sweep} ends {them}, woodward run FILE goes on with {them}")));
+            return Err(Failure::new(Code::Failed, message).hint(format!(
+                "run `{sweep}` to stop {them}, or `woodward run FILE` to supervise {them} again"
+            )));
         }
         directories.push((asked, [&of_it.history, &of_it.run]));
     }
@@ -85,7 +87,7 @@ fn forget(args: &Args) -> Result<(), Failure> {
                 _ => {}
             }
         }
-        report::print(&format!("{asked} is forgotten\n"));
+        report::print(&format!("deleted the history of {asked}\n"));
     }
     Ok(())
 }

@@ -93,8 +93,8 @@ pub fn absent() -> Failure {
 pub fn gone(client: &Client, path: &str) -> Failure {
     let tree = path.split('/').next().unwrap_or(path);
     if path != tree && client.locate(tree).is_ok_and(|(_, found)| found == tree) {
-        let message = format!("cannot find {path} in the tree that runs: it is no longer part of it");
-        return Failure::new(Code::NoDaemon, message).hint("woodward status shows all paths");
+        let message = format!("cannot find {path}: it is no longer part of the running tree");
+        return Failure::new(Code::NoDaemon, message).hint("run `woodward status --all` to list all paths");
     }
     absent()
 }
@@ -110,7 +110,7 @@ pub fn locate<'a>(known: &'a [Last], asked: &str) -> Result<(&'a Last, String), 
             .map(|last| (last, (*path).to_owned()))
             .ok_or_else(|| Failure::usage(format!("cannot find {asked}: no such path"))),
         [] => {
-            let failure = Failure::usage(format!("cannot find {asked}: no such path in what is last known"));
+            let failure = Failure::usage(format!("cannot find {asked}: no such path in the history"));
             Err(match resolve::nearest(asked, paths()) {
                 Some(path) => failure.hint(format!("did you mean {path}?")),
                 None => failure.hint("woodward status"),

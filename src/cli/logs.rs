@@ -149,7 +149,7 @@ fn from_daemons(args: &Args, filter: &Filter, client: &Client, queries: &[Query<
         }
         Ok(())
     })?;
-    Err(Failure::new(Code::TryAgain, "cannot follow any longer: the daemon went away"))
+    Err(Failure::new(Code::TryAgain, "cannot follow any longer: the daemon closed the connection"))
 }
 
 /// Encodes paths for a request, unless there are too many.

@@ -28,7 +28,7 @@ pub fn find(what: &Path, state: Option<&Path>) -> Result<Option<Vec<FactLine>>, 
     match last::facts(&kept) {
         Some(facts) if !facts.is_empty() => Ok(Some(facts)),
         _ => {
-            let message = format!("cannot replay {}: there is no history in it", what.display());
+            let message = format!("cannot replay {}: it contains no history", what.display());
             Err(Failure::new(Code::Config, message))
         }
     }
@@ -82,7 +82,7 @@ impl Story {
 
     /// How everything was in the end.
     pub fn end(&self) -> String {
-        let mut text = format!("end after {} facts\n", self.steps);
+        let mut text = format!("end after {} events\n", self.steps);
         for Folded { row, .. } in self.rows.values() {
             let _ = writeln!(text, "    {}: {}", row.path, state_text(Some((row.state, row.generation))));
         }
@@ -127,7 +127,7 @@ mod tests {
             t/a: starting as 2 -> up as 2
         4/4  03:13:24.000  t/a  ended: exit 1  (incident 0001)
             t/a: up as 2 -> stopped as 2
-        end after 4 facts
+        end after 4 events
             t/a: stopped as 2
         ");
     }

@@ -91,7 +91,7 @@ fn below(picture: &mut Picture, supervisor: &Supervisor, depth: usize, column: f
             groups[at].iter().filter(|other| **other != at).map(|other| &*children[*other].id).collect();
         let with = match others.len() {
             0 => "itself".to_owned(),
-            n if n + 1 == children.len() => "all beside it".to_owned(),
+            n if n + 1 == children.len() => "all its siblings".to_owned(),
             _ => others.join(", "),
         };
         picture.text(column + 190.0, y, if others.is_empty() { "dim" } else { "" }, &with);

@@ -40,11 +40,11 @@ use crate::report::{self, Code, Failure};
 /// Between two looks at the daemons.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Watches and steers the tree in the terminal
+/// Monitor and control services interactively
 ///
-/// Keys are those of htop where it has them: arrows, F3 or / search, F4 or \
-/// filter, F5 or t tree, F6 or P M N sort, space folds, Enter why, s start, x
-/// stop, r restart, F10 or q quit.
+/// The keys follow htop: arrows move, F3 or / searches, F4 or \ filters, F5 or t
+/// shows the tree, F6 or P M N sorts, and space folds. Enter explains a service,
+/// s starts it, x stops it and r restarts it. F10 or q quits.
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
@@ -86,7 +86,8 @@ fn top(target: &Target) -> Result<Code, Failure> {
     // Without a daemon there is nothing to show: said where it can be read.
     place.client()?;
     let mut terminal = ratatui::try_init().map_err(|error| {
-        Failure::new(Code::Failed, format!("cannot draw here: {error}")).hint("woodward status --watch")
+        Failure::new(Code::Failed, format!("cannot use this terminal: {error}"))
+            .hint("woodward status --watch")
     })?;
     end_with_terminal();
     let mut board = Board::new(Style::here().unicode);
@@ -118,7 +119,8 @@ fn watch(
     board: &mut Board,
     terminal: &mut ratatui::DefaultTerminal,
 ) -> Result<(), Failure> {
-    let cannot = |error: std::io::Error| Failure::new(Code::Failed, format!("cannot draw here: {error}"));
+    let cannot =
+        |error: std::io::Error| Failure::new(Code::Failed, format!("cannot use this terminal: {error}"));
     let (news, receiver) = channel();
     let (look_now, wanted) = channel();
     std::thread::spawn({
@@ -144,7 +146,7 @@ fn watch(
                     && key.kind != KeyEventKind::Release
                     && let Some(action) = board.key(key)
                 {
-                    board.tell(vec![format!("{} {}: asking the daemon", action.verb, action.path)]);
+                    board.tell(vec![format!("{} {}: waiting for the daemon", action.verb, action.path)]);
                     let (place, news, look_now) = (place.clone(), news.clone(), look_now.clone());
                     std::thread::spawn(move || {
                         // Nobody is there any more after the last key.
@@ -198,7 +200,7 @@ fn carry_out(place: &Place, action: &Action) -> Vec<String> {
             }
             Ok(())
         })?;
-        Ok(vec![refused.unwrap_or_else(|| format!("{path}: {} asked for", action.verb))])
+        Ok(vec![refused.unwrap_or_else(|| format!("{path}: {} requested", action.verb))])
     };
     answer().unwrap_or_else(|failure| vec![failure.message])
 }

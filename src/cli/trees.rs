@@ -7,10 +7,10 @@ use crate::daemon::trees::unread;
 use crate::report::{self, Code, Failure};
 use crate::settings;
 
-/// Lists the tree files that `woodward run` runs when none is named
+/// List the tree files that `woodward run` uses by default
 ///
-/// Ends with 1 if there is none: as ExecCondition= it keeps a unit from failing
-/// before there is a tree.
+/// Exits with 1 if there are none. Use it as ExecCondition= to keep a unit from
+/// failing before a tree is installed.
 #[derive(clap::Args)]
 pub struct Args {}
 

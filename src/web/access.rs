@@ -142,13 +142,13 @@ impl Access {
         let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
         let host = text(header::HOST).unwrap_or_default();
         if !self.is_named(name_of(host)) {
-            let error = format!("cannot answer for {host:?}: this console has other names");
-            let hint = "put the name into the setting web_names, or ask by address";
+            let error = format!("cannot serve {host:?}: it is not a host name of this console");
+            let hint = "add the name to the setting web_names, or connect by IP address";
             return Err(refused(StatusCode::MISDIRECTED_REQUEST, Problem::new(77, error).hint(hint)));
         }
         let elsewhere = || {
-            let error = "cannot do that for a page from elsewhere";
-            let hint = "behind a proxy: it has to pass the Host header on as it came";
+            let error = "cannot accept a cross-origin request";
+            let hint = "if you use a proxy, make it forward the Host header unchanged";
             refused(StatusCode::FORBIDDEN, Problem::new(77, error).hint(hint))
         };
         let changes = !matches!(*method, Method::GET | Method::HEAD);
@@ -208,15 +208,15 @@ impl Access {
     ) -> Result<(), Refusal> {
         if visitor.role < role {
             let (name, own) = (&visitor.name, visitor.role.name());
-            let error = format!("cannot do that as {own}: it takes the role {}", role.name());
-            let hint = format!("woodward web --add-user {name} --role {} gives it", role.name());
+            let error = format!("cannot do that as {own}: it requires the role {}", role.name());
+            let hint = format!("grant it with `woodward web --add-user {name} --role {}`", role.name());
             return Err(refused(StatusCode::FORBIDDEN, Problem::new(77, error).hint(hint)));
         }
         let token = headers.get(TOKEN).and_then(|value| value.to_str().ok()).unwrap_or_default();
         let shown = visitor.session.as_ref().is_some_and(|session| same(&session.token, token));
         if changes && !visitor.proved && !shown {
-            let problem =
-                Problem::new(77, "cannot do that: the page was not opened here").hint("load it again");
+            let problem = Problem::new(77, "cannot do that: the page does not belong to this session")
+                .hint("reload the page");
             return Err(refused(StatusCode::FORBIDDEN, problem));
         }
         Ok(())
@@ -250,8 +250,8 @@ impl Access {
             )),
             None => Err(refused(
                 StatusCode::UNAUTHORIZED,
-                Problem::new(77, "cannot log in: this is not the link of the console that runs now")
-                    .hint("woodward web prints the link when it starts"),
+                Problem::new(77, "cannot log in: this link is not valid for the running console")
+                    .hint("open the link that woodward web printed when it started"),
             )),
         }
     }

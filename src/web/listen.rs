@@ -56,7 +56,7 @@ impl Connections {
     pub async fn open(listen: SocketAddr, certificate: Option<&Certificate>) -> Result<Connections, Failure> {
         let tls = certificate.map(tls::Tls::open).transpose().map_err(|error| {
             Failure::new(Code::Failed, error)
-                .hint("web_certificate and web_key are files in PEM, of one certificate and its own key")
+                .hint("set web_certificate and web_key to PEM files with a certificate and its private key")
         })?;
         let cannot = |error: io::Error| {
             Failure::new(Code::Failed, format!("cannot listen on {listen}: {error}"))
@@ -169,7 +169,7 @@ mod tls {
 
     impl Tls {
         pub(super) fn open(_: &Certificate) -> Result<Tls, String> {
-            Err("cannot speak https: this woodward was built without the feature tls".to_owned())
+            Err("cannot use HTTPS: this woodward was built without the feature tls".to_owned())
         }
 
         pub(super) async fn accept(&self, _: TcpStream) -> io::Result<Box<dyn Stream>> {

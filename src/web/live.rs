@@ -72,7 +72,7 @@ impl Live {
     /// Like [`Live::new`], with a way to look up trees whose daemon has exited.
     pub(crate) fn with_history(socket: Option<PathBuf>, host: Host, history: Option<History>) -> Arc<Live> {
         let found =
-            Mutex::new(Err(Problem::new(75, "cannot say anything yet: the console has just started")));
+            Mutex::new(Err(Problem::new(75, "cannot show the status yet: the console has just started")));
         Arc::new(Live {
             socket,
             host,
@@ -564,7 +564,7 @@ mod tests {
             relay::relay(route, "apply", query, &both, "ana", || true).await.unwrap_err().error
         };
         assert_eq!(apply(None).await, "cannot tell which tree is meant: one, two");
-        assert_eq!(apply(Some("three")).await, "cannot find the tree three: no daemon here has it");
+        assert_eq!(apply(Some("three")).await, "cannot find the tree three: no daemon on this host runs it");
         assert_eq!(apply(Some("two")).await, "cannot answer", "it was asked");
     }
 

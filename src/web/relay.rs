@@ -104,7 +104,7 @@ pub async fn relay(
 ) -> Result<Response, Problem> {
     let (tree, mut params): (Vec<_>, Vec<_>) = query.into_iter().partition(|(name, _)| name == "tree");
     if let Some((name, _)) = params.iter().find(|(name, _)| !route.params.contains(&name.as_str())) {
-        return Err(Problem::new(64, format!("cannot answer: unknown `{name}=` in the query")));
+        return Err(Problem::new(64, format!("cannot handle the request: unknown `{name}=` in the query")));
     }
     let below = route.address.ends_with('/').then(|| &address[route.address.len()..]);
     let path = params.iter().find(|(name, _)| name == "path").map(|(_, path)| path.as_str());
@@ -120,8 +120,11 @@ pub async fn relay(
         && !endpoints.iter().any(|endpoint| has(endpoint, tree))
     {
         // Whoever else answers has other files to apply.
-        let unknown = || Problem::new(MISSING, format!("cannot find the tree {tree}: no daemon here has it"));
-        return Err(silent.clone().unwrap_or_else(|| unknown().hint("woodward status shows those that run")));
+        let unknown =
+            || Problem::new(MISSING, format!("cannot find the tree {tree}: no daemon on this host runs it"));
+        return Err(silent
+            .clone()
+            .unwrap_or_else(|| unknown().hint("run `woodward status` to list the running trees")));
     }
     if route.method == Method::POST {
         params.push(("by".to_owned(), visitor.to_owned()));
@@ -142,7 +145,8 @@ pub async fn relay(
         return of_all(Question { address, params: &params }, &there, away).await;
     }
     // It may well be what one has that does not answer.
-    let mut last = away.unwrap_or_else(|| Problem::new(64, "cannot answer: no daemon has that"));
+    let mut last = away
+        .unwrap_or_else(|| Problem::new(64, "cannot handle the request: no daemon provides this resource"));
     for endpoint in &there {
         match client::open(route.method.clone(), &endpoint.socket, &uri).await {
             Ok(answer) => {

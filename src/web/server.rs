@@ -95,10 +95,10 @@ async fn log_in_first(
     let Some(visitor) = console.access.visitor(request.headers(), from.ip()).await else {
         // The page asks for a password only where one helps: 401.
         let (status, hint) = match console.access.has_accounts() {
-            true => (StatusCode::UNAUTHORIZED, "log in; a scraper sends name and password with each request"),
+            true => (StatusCode::UNAUTHORIZED, "log in; a scraper must use HTTP basic authentication"),
             false => (StatusCode::FORBIDDEN, "open the link that woodward web printed when it started"),
         };
-        let problem = Problem::new(77, "cannot answer: nobody is logged in").hint(hint);
+        let problem = Problem::new(77, "cannot handle the request: you are not logged in").hint(hint);
         return refused(status, problem).into_response();
     };
     request.extensions_mut().insert(visitor);
@@ -106,7 +106,7 @@ async fn log_in_first(
 }
 
 async fn nothing(request: Request) -> Refusal {
-    let error = format!("cannot answer {}: no such address", request.uri().path());
+    let error = format!("cannot serve {}: no such endpoint", request.uri().path());
     refused(StatusCode::NOT_FOUND, Problem::new(64, error).hint("/, /metrics, /v1/status"))
 }
 
@@ -187,8 +187,11 @@ async fn pass_on(
     headers: HeaderMap,
 ) -> Answer {
     let Some(route) = relay::route(&method, &address) else {
-        let problem = Problem::new(MISSING, format!("cannot answer {method} /v1/{address} here"));
-        let hint = "the console does less than the daemon's socket: woodward help";
+        let problem = Problem::new(
+            MISSING,
+            format!("cannot serve {method} /v1/{address}: the console does not offer this endpoint"),
+        );
+        let hint = "use the command line or the daemon's socket";
         return Err(refused(StatusCode::NOT_FOUND, problem.hint(hint)));
     };
     console.access.may(&visitor, route.role, method != Method::GET, &headers)?;

@@ -70,7 +70,7 @@ impl Sessions {
 pub fn secret() -> String {
     let mut bytes = [0u8; 32];
     // Without randomness nobody may be let in: a panic here is an answer, and the end of nothing else.
-    assert!(getrandom::fill(&mut bytes).is_ok(), "the kernel gives no random numbers");
+    assert!(getrandom::fill(&mut bytes).is_ok(), "cannot get random numbers from the kernel");
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 

@@ -79,16 +79,21 @@ fn in_the_background_it_returns_when_all_is_up_or_says_why_not() {
 fn what_does_not_run_can_be_forgotten_and_nothing_else() {
     let mut bed = Bed::up(TREE);
     let state = state(&bed);
-    check(&bed, &["forget", "t", "--state", &state], 1, &["cannot forget t: it runs", "woodward shutdown t"]);
+    check(
+        &bed,
+        &["forget", "t", "--state", &state],
+        1,
+        &["cannot forget t: it is running", "woodward shutdown t"],
+    );
     bed.kill_keeper();
     bed.wait("the daemon to end with its keeper", |bed| bed.client(&["status"]).status.code() == Some(69));
-    check(&bed, &["forget", "t", "--state", &state], 1, &["3 processes of it still run", "woodward sweep"]);
+    check(&bed, &["forget", "t", "--state", &state], 1, &["3 processes are still running", "woodward sweep"]);
     bed.run(&[bed.path().join("tree.toml")]);
     bed.wait_until_up();
     kill(bed.daemon(), libc::SIGTERM);
     bed.wait_for_the_end();
-    check(&bed, &["forget", "nobody", "--state", &state], 64, &["nothing is kept"]);
-    check(&bed, &["forget", "t", "--state", &state], 0, &["t is forgotten"]);
+    check(&bed, &["forget", "nobody", "--state", &state], 64, &["no tree of that name has a history"]);
+    check(&bed, &["forget", "t", "--state", &state], 0, &["deleted the history of t"]);
     let output = check(&bed, &["status", "--state", &state], 69, &["cannot reach a daemon"]);
     assert!(!output.contains("t: not running"), "{output}");
 }
@@ -100,10 +105,10 @@ fn what_is_left_of_a_tree_whose_file_is_gone_is_swept_by_its_name() {
     bed.kill_keeper();
     bed.wait("the daemon to end with its keeper", |bed| bed.client(&["status"]).status.code() == Some(69));
     std::fs::remove_file(bed.path().join("tree.toml")).expect("a file can be removed");
-    let output = check(&bed, &["forget", "t", "--state", &state], 1, &["3 processes of it still run"]);
-    assert!(output.contains(&format!("woodward sweep t --state {state} ends them")), "{output}");
+    let output = check(&bed, &["forget", "t", "--state", &state], 1, &["3 processes are still running"]);
+    assert!(output.contains(&format!("woodward sweep t --state {state}` to stop them")), "{output}");
     check(&bed, &["sweep", "t", "--state", &state], 0, &["3 processes ended"]);
-    check(&bed, &["forget", "t", "--state", &state], 0, &["t is forgotten"]);
+    check(&bed, &["forget", "t", "--state", &state], 0, &["deleted the history of t"]);
 }
 
 #[test]
@@ -135,7 +140,7 @@ fn why_without_a_path_is_about_what_happened_last() {
 fn who_waits_in_vain_is_told_so() {
     let bed = Bed::up(TREE);
     bed.ask(&["stop", "web"]);
-    check(&bed, &["is-up", "--wait", "10m"], 1, &["cannot find everything up: t/web", "stopped by"]);
+    check(&bed, &["is-up", "--wait", "10m"], 1, &["not everything is up: t/web", "stopped by"]);
     bed.stop();
 }
 

@@ -64,11 +64,11 @@ fn keys_count_while_the_daemon_hangs() {
     let daemon = daemon_pid(&bed).expect("a daemon runs");
     kill(daemon, libc::SIGSTOP);
     terminal.run(&["send-keys", "End", "Enter"]);
-    bed.wait("the question", |_| terminal.shows("why t/a: asking the daemon"));
+    bed.wait("the question", |_| terminal.shows("why t/a: waiting for the daemon"));
     terminal.run(&["send-keys", "/"]);
     bed.wait("a search", |_| terminal.shows("search:"));
     // The answer waits for the end of the search.
-    bed.wait("what is wrong", |_| terminal.shows("this is what was last known"));
+    bed.wait("what is wrong", |_| terminal.shows("showing its last known state"));
     assert!(terminal.shows("search:") && terminal.shows(&pid));
     terminal.run(&["send-keys", "Escape"]);
     bed.wait("the answer", |_| terminal.shows("silent for 10s"));

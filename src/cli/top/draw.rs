@@ -34,7 +34,7 @@ pub fn draw(frame: &mut Frame<'_>, board: &Board) {
 /// Returns the first line: `degraded, 13 of 14 up   3% CPU   64.2M`.
 fn summary(board: &Board) -> Line<'static> {
     if let Some(why) = &board.away {
-        return Line::from(format!("{why}; this is what was last known of it")).red().bold();
+        return Line::from(format!("{why}; showing its last known state")).red().bold();
     }
     let services = || board.children.iter().filter(|child| child.row.kind != Kind::Supervisor);
     let count = Count::of(board.children.iter().map(|child| &child.row));
@@ -117,9 +117,9 @@ fn that_fit<T>(width: u16, columns: Vec<T>) -> Vec<T> {
 fn bottom(board: &Board) -> Line<'static> {
     match (&board.mode, board.told.first()) {
         (Mode::Typing(false), _) => Line::from(format!("search: {}", board.typed)),
-        (Mode::Typing(true), _) => Line::from(format!("only: {}", board.typed)),
+        (Mode::Typing(true), _) => Line::from(format!("filter: {}", board.typed)),
         (Mode::Asking(action), _) => Line::from(format!("{} {}? y/n", action.verb, action.path)).bold(),
-        (Mode::Reading(_), _) => Line::from("up and down; any other key goes back").dim(),
+        (Mode::Reading(_), _) => Line::from("Up and Down scroll; any other key goes back").dim(),
         (_, Some(told)) => Line::from(told.clone()).bold(),
         // On a narrow terminal the last ones are not seen.
         _ => Line::from("q quit  Enter why  r restart  s start  x stop  F3 search  F4 filter  F5 tree  F6 sort  space fold").dim(),

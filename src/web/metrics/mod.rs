@@ -106,22 +106,26 @@ pub fn text(told: &Told) -> String {
 /// Like [`text`], and also reports the conditions of the `absent` trees, which no daemon answers for.
 pub(crate) fn text_with_absent(Told { all, silent }: &Told, absent: &Report) -> String {
     let mut page = Page::default();
-    page.family("woodward_up", Type::Gauge, "1 if a daemon answers.");
+    page.family("woodward_up", Type::Gauge, "1 if at least one daemon responds.");
     page.sample("", &[], u8::from(!all.is_empty()).into());
     page.family(
         "woodward_silent",
         Type::Gauge,
-        "Daemons that do not answer: nothing is told of their trees.",
+        "Number of daemons that do not respond. Their trees are not reported.",
     );
     let missing = silent.as_ref().map_or(0, |silent| silent.error.lines().count());
     page.sample("", &[], missing as f64);
-    page.family("woodward_daemon", Type::Info, "The daemon of each tree.");
+    page.family("woodward_daemon", Type::Info, "Information about the daemon that runs a tree.");
     for told in all {
         for tree in &told.daemon.trees {
             page.sample("_info", &[("tree", tree), ("version", &told.daemon.woodward)], 1.0);
         }
     }
-    page.family("woodward_daemon_start_time_seconds", Type::Gauge, "When the daemon of a tree was started.");
+    page.family(
+        "woodward_daemon_start_time_seconds",
+        Type::Gauge,
+        "Start time of the daemon that runs a tree.",
+    );
     for told in all {
         let started = from_rfc3339(&told.daemon.started).unwrap_or(0) as f64 / 1000.0;
         told.daemon.trees.iter().for_each(|tree| page.sample("", &[("tree", tree)], started));
@@ -129,7 +133,7 @@ pub(crate) fn text_with_absent(Told { all, silent }: &Told, absent: &Report) -> 
     page.family(
         "woodward_followers_dropped",
         Type::Counter,
-        "Facts and lines that followers were too slow for.",
+        "Events and log lines dropped because a client read too slowly.",
     );
     for told in all {
         if let Some(tree) = told.daemon.trees.first() {
@@ -178,23 +182,27 @@ fn rows(page: &mut Page, all: &[DaemonAnswer]) {
     };
     let up = |row: &Row| f64::from(u8::from(matches!(row.state, State::Up | State::Done)));
     let of = |row: &Row, supervisor: bool| (row.kind == Kind::Supervisor) == supervisor;
-    gauge("woodward_child_up", "1 if a child is up, or done.", &|row| of(row, false).then(|| up(row)));
+    gauge("woodward_child_up", "1 if a service is up or has completed.", &|row| {
+        of(row, false).then(|| up(row))
+    });
     gauge("woodward_supervisor_up", "1 if a supervisor is up.", &|row| of(row, true).then(|| up(row)));
-    gauge("woodward_held", "1 if a person holds it down.", &|row| row.held.as_ref().map(|_| 1.0));
+    gauge("woodward_held", "1 if automatic restarts are suspended by woodward hold.", &|row| {
+        row.held.as_ref().map(|_| 1.0)
+    });
     gauge("woodward_restart_intensity", "Restarts allowed within the period.", &|row| {
         row.limit.map(|limit| limit.intensity.into())
     });
-    gauge("woodward_restarts_in_period", "Restarts counted against the intensity now.", &|row| {
+    gauge("woodward_restarts_in_period", "Restarts that currently count toward the restart limit.", &|row| {
         row.limit.map(|limit| limit.used.into())
     });
-    page.family("woodward_state", Type::Gauge, "1 for the state that a child or supervisor is in.");
+    page.family("woodward_state", Type::Gauge, "1 for the state that a service or supervisor is in.");
     for row in rows() {
         page.sample("", &labels(&row.path, &[("state", state(row.state))]), 1.0);
     }
     page.family(
         "woodward_child_health_checks",
         Type::Counter,
-        "Health checks of what runs, by their result.",
+        "Health checks of a running service, by result.",
     );
     for row in rows() {
         let Some(Health { good, asked, .. }) = row.health.as_ref().map(|health| health.now()) else {
@@ -224,7 +232,7 @@ fn state(state: State) -> &'static str {
 
 fn usage(page: &mut Page, all: &[DaemonAnswer]) {
     let children = || all.iter().flat_map(|told| &told.usage);
-    page.family("woodward_restarts", Type::Counter, "Restarts since the daemon's start, by reason.");
+    page.family("woodward_restarts", Type::Counter, "Restarts since the daemon started, by reason.");
     for child in children() {
         // A counter that begins with 1 has not grown, for those who compute with it: the usual reasons begin with 0.
         let usual = [Restarted::Exit, Restarted::Signal].map(|why| (why, 0));
@@ -244,29 +252,30 @@ fn usage(page: &mut Page, all: &[DaemonAnswer]) {
     let seconds = |us: u64| us as f64 / 1e6;
     let bytes = |bytes: u64| bytes as f64;
     let (counter, gauge) = (Type::Counter, Type::Gauge);
-    family("woodward_child_readiness_seconds", gauge, "From its last start until it was ready.", &|child| {
-        child.ready_ms.map(|ms| ms as f64 / 1000.0)
-    });
-    family("woodward_child_cpu_seconds", counter, "Processor time of what runs.", &|child| {
+    family(
+        "woodward_child_readiness_seconds",
+        gauge,
+        "Time from the last start of a service until it was ready.",
+        &|child| child.ready_ms.map(|ms| ms as f64 / 1000.0),
+    );
+    family("woodward_child_cpu_seconds", counter, "CPU time used by a running service.", &|child| {
         child.used.as_ref()?.cpu_us.map(seconds)
     });
-    family("woodward_child_cpu_limit", gauge, "Processors that it may keep busy.", &|child| {
-        child.used.as_ref()?.cpu_max
-    });
+    family("woodward_child_cpu_limit", gauge, "CPU limit, in CPUs.", &|child| child.used.as_ref()?.cpu_max);
     family("woodward_child_memory_bytes", gauge, "Memory.", &|child| child.used.as_ref()?.memory.map(bytes));
-    family("woodward_child_memory_limit_bytes", gauge, "Memory that it may take.", &|child| {
+    family("woodward_child_memory_limit_bytes", gauge, "Memory limit.", &|child| {
         child.used.as_ref()?.memory_max.map(bytes)
     });
-    family("woodward_child_tasks", gauge, "Processes and threads.", &|child| {
+    family("woodward_child_tasks", gauge, "Number of processes and threads.", &|child| {
         child.used.as_ref()?.tasks.map(bytes)
     });
-    family("woodward_child_tasks_limit", gauge, "Processes and threads that it may have.", &|child| {
+    family("woodward_child_tasks_limit", gauge, "Limit on the number of processes and threads.", &|child| {
         child.used.as_ref()?.tasks_max.map(bytes)
     });
     page.family(
         "woodward_child_pressure_seconds",
         counter,
-        "Time that some task of it could have worked and had to wait, by what for.",
+        "Time during which at least one task was stalled (PSI), by resource.",
     );
     for child in children() {
         let Some(waited) = child.used.as_ref().and_then(|used| used.pressure) else { continue };
@@ -281,7 +290,7 @@ fn cluster(page: &mut Page, all: &[DaemonAnswer]) {
     let Some(report) = all.iter().find_map(|told| told.cluster.as_ref()) else { return };
     let sheet = &report.sheet;
     let cluster = ("cluster", sheet.cluster.as_str());
-    page.family("woodward_cluster_term", Type::Gauge, "Number of the term of a node.");
+    page.family("woodward_cluster_term", Type::Gauge, "Number of the current lease term of a node.");
     for node in &sheet.nodes {
         if let Some(term) = node.term {
             page.sample("", &[cluster, ("node", &node.name)], term as f64);
@@ -290,20 +299,24 @@ fn cluster(page: &mut Page, all: &[DaemonAnswer]) {
     page.family(
         "woodward_cluster_term_left_seconds",
         Type::Gauge,
-        "Until this node has to stop its groups, if the store does not answer; 0: it may run none.",
+        "Time left on the lease of this node. At 0 it may not run failover groups.",
     );
     let left = sheet.term.map_or(0, |term| term.left);
     page.sample("", &[cluster, ("node", &sheet.node)], left as f64 / 1000.0);
-    page.family("woodward_cluster_node_up", Type::Gauge, "1 if the beats of a node come.");
+    page.family("woodward_cluster_node_up", Type::Gauge, "1 if heartbeats from a node are arriving.");
     for node in &sheet.nodes {
         let alive = u8::from(node.state == Seen::Alive);
         page.sample("", &[cluster, ("node", &node.name)], alive.into());
     }
-    page.family("woodward_cluster_group_up", Type::Gauge, "1 if a group is up somewhere.");
+    page.family("woodward_cluster_group_up", Type::Gauge, "1 if a failover group is up on some node.");
     for part in &sheet.groups {
         page.sample("", &[cluster, ("group", &part.group)], u8::from(sheet.is_up(part)).into());
     }
-    page.family("woodward_cluster_group_condition", Type::Gauge, "1 for the condition that a group is in.");
+    page.family(
+        "woodward_cluster_group_condition",
+        Type::Gauge,
+        "1 for the condition that a failover group is in.",
+    );
     for part in &sheet.groups {
         let condition = ("condition", report.verdict(part).condition.name());
         page.sample("", &[cluster, ("group", &part.group), condition], 1.0);
@@ -311,17 +324,17 @@ fn cluster(page: &mut Page, all: &[DaemonAnswer]) {
     page.family(
         "woodward_cluster_group_epoch",
         Type::Gauge,
-        "Fencing token of a group, on the node that has it.",
+        "Fencing token of a failover group, on the node that runs it.",
     );
     let owned = |part: &'_ Part| part.node.clone().map(|node| (part.group.clone(), node, part.epoch));
     for (group, node, epoch) in sheet.groups.iter().filter_map(owned) {
         page.sample("", &[cluster, ("group", &group), ("node", &node)], epoch as f64);
     }
-    page.family("woodward_cluster_store_up", Type::Gauge, "1 if a member of the store can be used.");
+    page.family("woodward_cluster_store_up", Type::Gauge, "1 if an etcd member is usable.");
     for member in &sheet.store {
         page.sample("", &[cluster, ("member", &member.member)], u8::from(member.fault.is_none()).into());
     }
-    page.family("woodward_cluster_maintenance", Type::Gauge, "1 if nothing is to happen by itself.");
+    page.family("woodward_cluster_maintenance", Type::Gauge, "1 if the cluster is in maintenance mode.");
     page.sample("", &[cluster], u8::from(sheet.maintenance.is_some()).into());
 }
 

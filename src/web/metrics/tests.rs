@@ -63,9 +63,9 @@ fn text_of_users_stays_within_its_label() {
 fn no_daemon_is_a_figure_too() {
     assert_eq!(
         text(&Told::default()),
-        "# TYPE woodward_up gauge\n# HELP woodward_up 1 if a daemon answers.\nwoodward_up 0\n\
+        "# TYPE woodward_up gauge\n# HELP woodward_up 1 if at least one daemon responds.\nwoodward_up 0\n\
          # TYPE woodward_silent gauge\n\
-         # HELP woodward_silent Daemons that do not answer: nothing is told of their trees.\n\
+         # HELP woodward_silent Number of daemons that do not respond. Their trees are not reported.\n\
          woodward_silent 0\n# EOF\n"
     );
 }

@@ -47,7 +47,7 @@ export function asProblem(error) {
  *   text?: boolean, done?: () => void }} wish `fields`: of texts those that were changed are sent
  */
 function wish({ title, verb, query, button, about = [], fields = [], text = true, done }) {
-  const reason = el("input", { name: "reason", autocomplete: "off", maxlength: 500, placeholder: "for the record" });
+  const reason = el("input", { name: "reason", autocomplete: "off", maxlength: 500, placeholder: "recorded in the event log" });
   const steps = el("ol", { class: "steps", "aria-live": "polite" });
   const first = el("button", { class: "first" }, button);
   const cancel = el("button", { type: "button", onclick: () => dialog().close() }, "Cancel");

@@ -11,7 +11,7 @@ import { get, may } from "./server.js";
 /** @typedef {{ trees: string[], forecasts: { tree: string, paths: Fate[] }[],
  *   problem: import("./server.js").Problem | null }} Change */
 
-const EFFECTS = { now: "changes at once", next_start: "changes at its next start", restart: "differs" };
+const EFFECTS = { now: "changes immediately", next_start: "changes at its next start", restart: "differs" };
 
 /**
  * Whether a key is the other one, or in its table.
@@ -59,13 +59,13 @@ export function changes() {
     const name = one.trees.join(", ");
     if (one.problem) {
       return el("section", {}, el("h2", {}, name), problemText(one.problem),
-        el("p", {}, "Nothing was changed; everything runs on as it was."));
+        el("p", {}, "Nothing was changed. All services keep running."));
     }
     const paths = one.forecasts.flatMap((forecast) => forecast.paths);
     const touched = paths.filter((path) => path.what !== "stay" || path.changed.length > 0 || path.values);
     const services = paths.filter((path) => !path.supervisor);
     if (touched.length === 0) {
-      return el("section", {}, el("h2", {}, name), el("p", {}, "What runs is what the file says."));
+      return el("section", {}, el("h2", {}, name), el("p", {}, "The running tree matches its file."));
     }
     const sums = ["restart", "start", "stop", "stay"].map((what) => {
       const number = services.filter((path) => path.what === what).length;
@@ -78,7 +78,7 @@ export function changes() {
     return el("section", {}, el("h2", {}, name), el("p", {}, sums), el("ul", { class: "fates" }, touched.map(line)),
       may("admin")
         ? el("button", { type: "button", class: "first", onclick: apply }, "Apply …")
-        : el("p", {}, "Whoever has the role admin can apply this."));
+        : el("p", {}, "Applying changes requires the admin role."));
   }
 
   async function look() {

@@ -23,11 +23,11 @@ const SPANS = [["hour", 3_600_000], ["day", 86_400_000], ["week", 7 * 86_400_000
 
 /** What a service may use, changed while it runs. */
 const LIMITS = [
-  ["memory_max", "Memory, at most", "2G"],
-  ["memory_high", "Memory, slowed down beyond", "1G"],
-  ["cpu_quota", "Processors, at most", "150%"],
-  ["cpu_weight", "Share of the processors; 100 is everybody's", "100"],
-  ["tasks_max", "Processes and threads, at most", "500"],
+  ["memory_max", "Memory limit", "2G"],
+  ["memory_high", "Memory throttling threshold", "1G"],
+  ["cpu_quota", "CPU limit", "150%"],
+  ["cpu_weight", "CPU weight (default 100)", "100"],
+  ["tasks_max", "Process and thread limit", "500"],
 ];
 
 /**
@@ -64,7 +64,7 @@ export function child(known, path) {
     el("a", { href: `#/${parts.slice(0, at + 1).join("/")}` }, part), " / ",
   ]);
   const element = el("article", { class: "child", "aria-label": path },
-    el("nav", { class: "crumbs", "aria-label": "Where it is" }, el("a", { href: "#/", class: "back" }, "All services"), crumbs),
+    el("nav", { class: "crumbs", "aria-label": "Breadcrumb" }, el("a", { href: "#/", class: "back" }, "All services"), crumbs),
     el("h1", {}, leaf(path)), about, state, verbs, why, time, use.element, lines,
     el("details", {}, el("summary", {}, "Command, limits, last runs"), details));
 
@@ -84,7 +84,7 @@ export function child(known, path) {
       paths.length > 0 ? [el("p", {}, text, " ", el("strong", {}, paths.map(leaf).join(", ")))] : [];
     ask.wish({
       title: `${button} ${path}`, verb, button, query: { path }, done: look,
-      about: [...list("Restarted with it:", along), ...list("These are after it, and stay up:", stays)], ...more,
+      about: [...list("Also restarts:", along), ...list("These depend on it and stay up:", stays)], ...more,
     });
   }
 
@@ -93,9 +93,9 @@ export function child(known, path) {
     stop: () => want("stop", "Stop"),
     start: () => want("start", "Start"),
     hold: () => {
-      const times = [["", "until somebody releases it"], ["15m", "15 minutes"], ["1h", "1 hour"], ["8h", "8 hours"]];
+      const times = [["", "until released"], ["15m", "15 minutes"], ["1h", "1 hour"], ["8h", "8 hours"]];
       const field = el("select", { name: "for" }, times.map(([value, text]) => el("option", { value }, text)));
-      want("hold", "Hold", { fields: [{ label: "For how long", field }] });
+      want("hold", "Hold", { fields: [{ label: "Duration", field }] });
     },
     release: () => want("release", "Release"),
   };
@@ -107,8 +107,8 @@ export function child(known, path) {
       return { label, field: el("input", { name: `set.${key}`, value, placeholder: `such as ${example}`, autocomplete: "off" }) };
     });
     ask.wish({
-      title: `What ${path} may use`, verb: "set", query: { path }, button: "Set", fields, done: look,
-      about: [el("p", {}, "At once, nothing restarts. An emptied field: as the tree file says.")],
+      title: `Resource limits of ${path}`, verb: "set", query: { path }, button: "Set", fields, done: look,
+      about: [el("p", {}, "Changes take effect immediately, without a restart. Clear a field to use the value from the tree file.")],
     });
   }
 
@@ -125,7 +125,7 @@ export function child(known, path) {
   function now() {
     const own = row();
     if (!own) {
-      put(state, known.byPath.size > 0 ? "It runs here no more: its woodward has ended, or its tree file has nothing of that name now." : "");
+      put(state, known.byPath.size > 0 ? "It no longer runs on this host. Its daemon has exited, or it was removed from the tree file." : "");
       redraw(verbs, () => put(verbs));
       return;
     }
@@ -133,7 +133,7 @@ export function child(known, path) {
     const said = [own.state === "up" && own.condition !== "unknown" ? `up for ${lasted(Date.now() + known.ahead - Date.parse(own.since))}` : "", clause(own, known.ahead),
       own.state === "up" && !own.held && own.reason,
       own.pid && `pid ${own.pid}`, own.restarts && `${own.restarts} ${own.restarts === 1 ? "restart" : "restarts"}`,
-      own.limit && own.limit.used > 0 && `${own.limit.used} of ${own.limit.intensity} in ${lasted(own.limit.period * 1000)} used`,
+      own.limit && own.limit.used > 0 && `${own.limit.used} of ${own.limit.intensity} restarts in ${lasted(own.limit.period * 1000)}`,
       health, own.health?.last_failure && `last failure: ${own.health.last_failure.text}`,
       own.dropped_lines && `${own.dropped_lines} lines dropped`];
     state.className = `state state-${own.held ? "held" : own.state} condition-${own.condition}`;
@@ -179,7 +179,7 @@ export function child(known, path) {
   /** @param {Shown} found */
   function tell(found) {
     const runs = found.runs.toReversed().map((run) => el("tr", {}, el("td", {}, moment(run.started)),
-      el("td", {}, run.ended ? `ran for ${lasted(run.ended - run.started)}` : "runs"), el("td", {}, run.how)));
+      el("td", {}, run.ended ? `ran for ${lasted(run.ended - run.started)}` : "running"), el("td", {}, run.how)));
     const all = [...found.settings, ...(found.memory ? [["memory", size(found.memory.bytes)]] : [])];
     redraw(details, () => put(details,
       found.command.length > 0 && el("pre", { class: "command" }, found.command.join(" ")),
@@ -200,7 +200,7 @@ export function child(known, path) {
       const downs = found.filter((one) => one.condition === "down").length;
       const often = downs === 0 ? "never down" : `${downs} ${downs === 1 ? "time" : "times"} down`;
       const said = part === null
-        ? "Nothing is recorded of that time."
+        ? "Nothing was recorded in this period."
         : `${part === 1 ? 100 : Math.min(99.999, part * 100).toFixed(3)} % up since ${moment(begin)}, ${often}`;
       const choice = SPANS.map((one) => el("button", {
         type: "button", "aria-pressed": one === span, onclick: () => {

@@ -40,9 +40,9 @@ export function cluster() {
       const all = /** @type {Foretold[]} */ (await get("/v1/cluster/foresee", { dead: node }));
       const lines = all.map((one) => el("tr", {}, el("td", {}, one.group), el("td", {}, one.to ? `to ${one.to}` : `stays down: ${one.why}`),
         el("td", {}, one.predicted ? `up again after ${lasted(one.predicted)}` : "")));
-      ask.show(`If ${node} died now`, all.length > 0 ? el("table", {}, lines) : el("p", {}, "Nothing would move."));
+      ask.show(`If ${node} failed now`, all.length > 0 ? el("table", {}, lines) : el("p", {}, "Nothing would move."));
     } catch (error) {
-      ask.show(`If ${node} died now`, problemText(asProblem(error)));
+      ask.show(`If ${node} failed now`, problemText(asProblem(error)));
     }
   }
 
@@ -65,28 +65,28 @@ export function cluster() {
   function draw(sheet) {
     const nodes = sheet.nodes.map((node) => {
       const own = node.name === sheet.node;
-      const left = own && sheet.term ? `its right to run groups lasts ${lasted(sheet.term.left)}, and is renewed` : "";
+      const left = own && sheet.term ? `its lease has ${lasted(sheet.term.left)} left` : "";
       const said = [node.state === "silent" && node.silent ? `silent for ${lasted(node.silent)}` : node.state,
         node.drained && `drained by ${node.drained.by}${node.drained.text ? `: ${node.drained.text}` : ""}`,
         node.fenced_by && `fenced by ${node.fenced_by}`, left].filter(Boolean).join(" · ");
       return el("tr", { class: `node-${node.state}` }, el("th", {}, el("span", { class: "dot", "aria-hidden": true }), node.name, own && " (here)"),
         el("td", {}, said), el("td", {}, node.groups.join(", ") || "nothing"),
-        el("td", { class: "verbs" }, button(() => void whatIf(node.name), "What if it dies?"),
+        el("td", { class: "verbs" }, button(() => void whatIf(node.name), "What if it fails?"),
           may("operator") && (node.drained
             ? button(() => want(`Undrain ${node.name}`, "undrain", { node: node.name }, { text: false }), "Undrain")
             : button(() => want(`Drain ${node.name}`, "drain", { node: node.name },
-              { about: [el("p", {}, "Its groups move to other nodes, and none come until it is undrained.")] }), "Drain"))));
+              { about: [el("p", {}, "Its groups move to other nodes, and it receives none until it is undrained.")] }), "Drain"))));
     });
     const groups = sheet.groups.map((group) => el("tr", { class: `phase-${group.phase ?? "none"}` },
       el("th", { class: `condition-${group.condition ?? "unknown"}` }, el("span", { class: "dot", "aria-hidden": true }), group.node === sheet.node ? el("a", { href: `#/${group.group}` }, group.group) : group.group),
       el("td", {}, group.node ? `${group.phase ?? "unknown"} on ${group.node}` : "nowhere"),
-      el("td", {}, [group.condition === "degraded" && `degraded: ${group.condition_reason}`, group.why, group.waits, group.wish && `wanted on ${group.wish.to ?? "another node"} by ${group.wish.by.by}`]
+      el("td", {}, [group.condition === "degraded" && `degraded: ${group.condition_reason}`, group.why, group.waits, group.wish && `move to ${group.wish.to ?? "another node"} requested by ${group.wish.by.by}`]
         .filter(Boolean).join(" · "), group.since ? ` (${moment(group.since)})` : ""),
       el("td", { class: "verbs" }, may("operator") && button(() => move(group), "Move"))));
     const faults = sheet.store.filter((member) => member.fault);
     put(body, el("h1", {}, "Cluster ", sheet.cluster),
-      sheet.absence && el("p", { class: "problem" }, `This node may run nothing now: ${sheet.absence.replaceAll("_", " ")}.`),
-      sheet.maintenance && el("p", { class: "problem" }, `Maintenance: nothing moves by itself. Said by ${sheet.maintenance.by}`,
+      sheet.absence && el("p", { class: "problem" }, `This node cannot run failover groups: ${sheet.absence.replaceAll("_", " ")}.`),
+      sheet.maintenance && el("p", { class: "problem" }, `Maintenance mode: groups do not move automatically. Set by ${sheet.maintenance.by}`,
         sheet.maintenance.text && `: ${sheet.maintenance.text}`),
       faults.map((member) => el("p", { class: "problem" }, `${member.member}: ${member.fault}`)),
       el("h2", {}, "Groups"), el("div", { class: "wide" }, el("table", {}, groups)),

@@ -111,7 +111,7 @@ function listen(path) {
     samples: (some) => view?.samples?.(some),
     away: (problem) => gone(inWords(problem), problem.rows),
     broken: (ended) => {
-      gone("The console itself does not answer; this page tries again.");
+      gone("The web console is not responding. Retrying.");
       // Refused: perhaps nobody is logged in any more.
       if (ended) window.setTimeout(start, 1000);
     },
@@ -263,11 +263,11 @@ async function start() {
 
 const KEYS = [
   ["/", "find a service"],
-  ["↑ ↓", "go through the services"],
+  ["↑ ↓", "move through the services"],
   ["→ ←", "unfold, fold"],
-  ["Enter", "show one in full"],
-  ["r s h", "restart, stop or start, hold or release the one that is shown"],
-  ["Esc", "back to all"],
+  ["Enter", "show the selected service"],
+  ["r s h", "restart, stop or start, hold or release the selected service"],
+  ["Esc", "return to the list"],
 ];
 
 function help() {

@@ -101,7 +101,7 @@ function url(address, query = {}) {
 async function good(response) {
   if (response.ok) return response;
   /** @type {Problem} */
-  let problem = { error: `cannot get an answer: ${response.status} ${response.statusText}` };
+  let problem = { error: `cannot complete the request: ${response.status} ${response.statusText}` };
   try {
     problem = await response.json();
   } catch {

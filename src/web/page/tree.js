@@ -126,7 +126,7 @@ export function tree(known) {
     /** @type {HTMLElement[]} */
     const found = [];
     lay(roots, sought, found);
-    if (sought && found.length === 0) found.push(el("p", { class: "none" }, `No path has “${sought}” in it.`));
+    if (sought && found.length === 0) found.push(el("p", { class: "none" }, `No path contains “${sought}”.`));
     // Only what moves is touched: focus and scrolling stay where they are.
     const focused = document.activeElement;
     if (found.length !== list.children.length || found.some((one, at) => list.children[at] !== one)) {

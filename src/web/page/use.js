@@ -1,4 +1,4 @@
-// Who uses this host: services by processor, memory or waiting, those that use most first.
+// Resource usage: services by processor, memory or waiting, those that use most first.
 
 import { asProblem, problemText } from "./ask.js";
 import { el, put, redraw } from "./dom.js";
@@ -33,7 +33,7 @@ export function use(known) {
   let lines = [];
   const choice = el("div", { class: "choice" });
   const body = el("div", { class: "wide" }, el("p", {}, "Looking …"));
-  const element = el("article", { class: "use", "aria-label": "Use" }, el("h1", {}, "Who uses this host"), choice, body);
+  const element = el("article", { class: "use", "aria-label": "Usage" }, el("h1", {}, "Resource usage"), choice, body);
 
   /**
    * @param {Usage} one
@@ -72,7 +72,7 @@ export function use(known) {
     const head = ["Service", "Processor", "Memory", "Waiting", "Tasks"].map((text) => el("th", { scope: "col" }, text));
     const left = lines.length - most.length;
     redraw(body, () => put(body, el("table", {}, el("thead", {}, el("tr", {}, head)), el("tbody", {}, rows)),
-      left > 0 && el("p", { class: "place" }, `${left} more use less.`)));
+      left > 0 && el("p", { class: "place" }, `${left} more with lower usage are not shown.`)));
   }
 
   async function look() {

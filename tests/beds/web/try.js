@@ -32,10 +32,10 @@ const things = {
     await page.locator(".news").getByText(`${path} was restarted`).waitFor();
     await page.getByText("Command, limits, last runs").click();
     await page.getByRole("button", { name: "Change limits" }).click();
-    await page.getByLabel("Memory, slowed down beyond").fill("64M");
+    await page.getByLabel("Memory throttling threshold").fill("64M");
     await page.keyboard.press("Enter");
     await page.getByText("64M, set while it ran; its files say nothing").waitFor();
-    await page.getByRole("link", { name: "Use" }).click();
+    await page.getByRole("link", { name: "Usage" }).click();
     await page.getByRole("row", { name: path }).getByRole("link").click();
     // Before it is there, the key is nobody's.
     await page.getByRole("article", { name: path }).waitFor();
@@ -112,7 +112,7 @@ const things = {
     await page.locator(".fates del").first().waitFor();
     await page.getByRole("button", { name: "Apply" }).click();
     await page.getByLabel("Reason").press("Enter");
-    await page.getByText("What runs is what the file says.").waitFor();
+    await page.getByText("The running tree matches its file.").waitFor();
   },
 
   /** Is told that the daemon is away: it says `away` when it is, and waits until the daemon is back. */
