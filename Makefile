@@ -6,7 +6,7 @@ help:
 	@echo "Build and install"
 	@echo "  make build           build target/release/woodward"
 	@echo "  make debug           build target/debug/woodward, which compiles much faster"
-	@echo "  make install         install the program, its units and the journal catalog (PREFIX=/usr/local, DESTDIR=)"
+	@echo "  make install         install the program, units, manual pages and completions (PREFIX=/usr/local, DESTDIR=)"
 	@echo "  make uninstall       remove them"
 	@echo "  make library         build libwoodward for C and C++; make install-library installs it"
 	@echo "  make packages        build a .deb and an .rpm, with completions and manual pages"
@@ -49,6 +49,12 @@ OCF = /usr/lib/ocf/resource.d/woodward
 PROGRAM ?= target/release/woodward
 # Replaced at once: on a full disk the program that was there stays.
 INSTALLED = $(DESTDIR)$(PREFIX)/bin/woodward
+SHARE = $(DESTDIR)$(PREFIX)/share
+# Debian's zsh reads site-functions below /usr/local, but vendor-completions below /usr.
+ZSH_FUNCTIONS ?= site-functions
+BASH_SCRIPT = $(SHARE)/bash-completion/completions/woodward
+ZSH_SCRIPT = $(SHARE)/zsh/$(ZSH_FUNCTIONS)/_woodward
+FISH_SCRIPT = $(SHARE)/fish/vendor_completions.d/woodward.fish
 install:
 	test -x $(PROGRAM) || $(MAKE) build
 	install -D $(PROGRAM) $(INSTALLED).new || { rm -f $(INSTALLED).new; exit 1; }
@@ -60,6 +66,14 @@ install:
 	install -d $(DESTDIR)$(OCF)
 	sed 's|/usr/bin/woodward|$(PREFIX)/bin/woodward|' units/ocf/tree >$(DESTDIR)$(OCF)/tree
 	chmod 755 $(DESTDIR)$(OCF)/tree
+	set -e; made=$$(mktemp -d); trap 'rm -rf "$$made"' EXIT; \
+	$(PROGRAM) manual "$$made"; \
+	for shell in bash zsh fish; do $(PROGRAM) completions $$shell >"$$made/$$shell"; done; \
+	install -D -m 644 -t $(SHARE)/man/man1 "$$made"/*.1; \
+	install -D -m 644 -t $(SHARE)/man/man5 "$$made"/*.5; \
+	install -D -m 644 "$$made/bash" $(BASH_SCRIPT); \
+	install -D -m 644 "$$made/zsh" $(ZSH_SCRIPT); \
+	install -D -m 644 "$$made/fish" $(FISH_SCRIPT)
 
 # A tree inside programs in C and C++: the libraries, headers and what pkg-config says of them.
 library:
@@ -74,6 +88,8 @@ uninstall:
 		$(DESTDIR)$(or $(LIBDIR),$(PREFIX)/lib)/libwoodward.* $(DESTDIR)$(or $(LIBDIR),$(PREFIX)/lib)/pkgconfig/woodward.pc
 	rm -f $(DESTDIR)$(PREFIX)/bin/woodward $(DESTDIR)$(PREFIX)/lib/systemd/catalog/woodward.catalog \
 		$(UNITS:%=$(DESTDIR)$(PREFIX)/lib/systemd/system/%) $(DESTDIR)$(OCF)/tree
+	rm -f $(BASH_SCRIPT) $(ZSH_SCRIPT) $(FISH_SCRIPT) $(SHARE)/man/man1/woodward.1 $(SHARE)/man/man1/woodward-*.1 \
+		$(SHARE)/man/man5/woodward.toml.5 $(SHARE)/man/man5/woodward-tree.5
 
 # A .deb and an .rpm in target/packages, of this machine's kind.
 packages: build

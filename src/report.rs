@@ -3,6 +3,15 @@
 use std::fmt;
 use std::io::{ErrorKind, Write};
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Whether the command was given `--json`.
+static JSON: AtomicBool = AtomicBool::new(false);
+
+/// Selects JSON or text for the failures that this process reports.
+pub(crate) fn use_json(json: bool) {
+    JSON.store(json, Ordering::Relaxed);
+}
 
 /// Exit codes (`sysexits.h` where it has one).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,8 +85,18 @@ impl Failure {
 
     /// Says it on standard error and gives the exit code.
     pub fn report(&self) -> ExitCode {
-        say(self);
+        say(self.render());
         self.code.into()
+    }
+
+    /// Returns the text for standard error. With `--json` that is one line, with the fields of an error of the API.
+    pub(crate) fn render(&self) -> String {
+        if JSON.load(Ordering::Relaxed) {
+            serde_json::json!({"error": self.message, "hint": self.hint, "code": self.code.number()})
+                .to_string()
+        } else {
+            self.to_string()
+        }
     }
 }
 

@@ -16,28 +16,30 @@ use crate::report::Failure;
 #[cfg_attr(feature = "full", group(skip))]
 #[cfg_attr(feature = "full", command(next_help_heading = "For run -- COMMAND"))]
 pub(super) struct Args {
-    /// One command instead of trees, as an init has it
+    /// Run one command instead of a tree, as a container's init
     #[cfg_attr(feature = "full", arg(last = true, value_name = "COMMAND", conflicts_with_all = ["files", "vars", "socket", "state", "set", "init"]))]
     pub(super) command: Vec<OsString>,
-    /// Whom signals reach: tree, group or process
+    /// Which processes receive signals: tree, group or process
     ///
-    /// `tree`: SIGTERM all, others the command; `group`: SIGTERM all, others
-    /// its process group; `process`: the command only.
-    #[cfg_attr(feature = "full", arg(long, value_name = "WHOM", value_parser = reach))]
+    /// With `tree` (the default), SIGTERM goes to all processes and other signals
+    /// go to the command. With `group`, SIGTERM goes to all processes and other
+    /// signals go to the command's process group. With `process`, every signal
+    /// goes to the command only.
+    #[cfg_attr(feature = "full", arg(long, value_name = "SCOPE", value_parser = reach))]
     pub(super) signals: Option<Reach>,
-    /// Turn a signal into another: TERM:QUIT; 15:0 drops
+    /// Translate a signal, e.g. TERM:QUIT; TERM:0 drops it
     #[cfg_attr(feature = "full", arg(long, value_name = "FROM:TO", value_parser = rewrite))]
     pub(super) rewrite: Vec<(u8, u8)>,
-    /// Exit codes of the command reported as 0
+    /// Report these exit codes of the command as 0
     #[cfg_attr(feature = "full", arg(long, value_name = "CODE", value_delimiter = ','))]
     pub(super) success: Vec<u8>,
-    /// Time for what it leaves behind [default: 5s]
+    /// Time that leftover processes get to exit [default: 5s]
     #[cfg_attr(feature = "full", arg(long, value_name = "TIME", value_parser = quantities::duration))]
     pub(super) grace: Option<Duration>,
-    /// Be sent this signal when the parent process ends
+    /// Receive this signal when the parent process exits
     #[cfg_attr(feature = "full", arg(long, value_name = "SIGNAL", value_parser = signal))]
     pub(super) parent_death: Option<u8>,
-    /// Say which orphans are reaped
+    /// Report each orphan process that is reaped
     #[cfg_attr(feature = "full", arg(long, short))]
     pub(super) verbose: bool,
 }
@@ -61,7 +63,7 @@ impl Args {
 pub(super) fn run(args: Args) -> ExitCode {
     let word = |word: OsString| CString::new(word.into_vec());
     let Ok(arguments) = args.command.into_iter().map(word).collect() else {
-        return Failure::usage("cannot run the command: a zero byte in it").report();
+        return Failure::usage("cannot run the command: an argument contains a NUL byte").report();
     };
     ExitCode::from(init::supervise(Command {
         arguments,
@@ -79,19 +81,19 @@ pub(super) fn reach(text: &str) -> Result<Reach, String> {
         "tree" => Ok(Reach::Tree),
         "group" => Ok(Reach::Group),
         "process" => Ok(Reach::Process),
-        _ => Err("tree, group or process".to_owned()),
+        _ => Err("expected tree, group or process".to_owned()),
     }
 }
 
 pub(super) fn rewrite(text: &str) -> Result<(u8, u8), String> {
-    let (from, to) = text.split_once(':').ok_or("not FROM:TO")?;
+    let (from, to) = text.split_once(':').ok_or("expected FROM:TO")?;
     Ok((signal(from)?, if to == "0" { 0 } else { signal(to)? }))
 }
 
 /// In every spelling.
 pub(super) fn signal(text: &str) -> Result<u8, String> {
     let number = quantities::signal(text)?;
-    u8::try_from(number).map_err(|_| format!("there is no signal {number}"))
+    u8::try_from(number).map_err(|_| format!("signal {number} does not exist"))
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use crate::control::resolve;
 
 /// Verb of `systemctl`, `supervisorctl`, `docker compose`, `svc` and what it is called here.
 const WORDS: &[(&str, &str)] = &[
+    ("attach", "woodward cannot attach to a service; to follow its output, use woodward logs -f PATH"),
     ("cat", "woodward plan FILE PATH"),
     ("crm_mon", "woodward cluster status"),
     ("crm_resource", "woodward cluster move GROUP NODE"),
@@ -11,15 +12,16 @@ const WORDS: &[(&str, &str)] = &[
     ("crm_standby", "woodward cluster drain NODE"),
     ("clean", "woodward forget TREE"),
     ("daemon-reload", "woodward apply FILE"),
-    ("disable", "woodward stop PATH, or `enabled = false` in the tree file"),
-    ("down", "woodward stop PATH, or woodward shutdown to end everything"),
+    ("disable", "woodward stop PATH, or set `enabled = false` in the tree file"),
+    ("down", "woodward stop PATH, or woodward shutdown to stop everything"),
     ("drain", "woodward cluster drain NODE"),
     ("enable", "woodward units install FILE"),
-    ("exec", "woodward attach PATH (a later version)"),
+    ("exec", "woodward cannot run a command inside a service; woodward status PATH shows its PID"),
     ("exit", "woodward shutdown"),
     ("failover", "woodward cluster move GROUP"),
     ("journalctl", "woodward logs [PATH]"),
-    ("kill", "woodward signal PATH SIGTERM; to stop it: woodward stop PATH"),
+    ("kill", "woodward stop PATH, or woodward signal PATH SIGNAL to send a signal"),
+    ("list", "woodward status --all"),
     ("list-units", "woodward status --json"),
     ("kill-server", "woodward shutdown"),
     ("log", "woodward logs [PATH]"),
@@ -45,19 +47,14 @@ const WORDS: &[(&str, &str)] = &[
     ("up", "woodward run FILE"),
     ("update", "woodward apply FILE"),
     ("validate", "woodward check FILE"),
+    ("version", "woodward --version"),
     ("what-if", "woodward cluster what-if kill NODE"),
 ];
-
-/// Verbs that come with a later version.
-const LATER: &[&str] = &["attach"];
 
 /// What to type instead of `word`, which is none of `ours`.
 pub fn verb(word: &str, ours: &[&str]) -> Option<String> {
     if let Some((_, hint)) = WORDS.iter().find(|(theirs, _)| *theirs == word) {
         return Some((*hint).to_owned());
-    }
-    if LATER.contains(&word) {
-        return Some(format!("{word} comes with a later version; woodward --help lists what there is"));
     }
     resolve::nearest(word, ours.iter().copied()).map(|near| format!("woodward {near}"))
 }

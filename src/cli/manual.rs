@@ -7,15 +7,19 @@ use std::process::ExitCode;
 
 use clap_mangen::Man;
 
+use super::{help, reference};
 use crate::report::{self, Code, Failure};
 use crate::settings::keys::KEYS;
 use crate::tree::schema;
 
-/// Writes the manual pages into a directory
+/// Write the manual pages into a directory
 #[derive(clap::Args)]
 pub struct Args {
-    /// Where to
+    /// The directory to write to
     directory: PathBuf,
+    /// Write the Markdown reference of commands and settings instead
+    #[arg(long)]
+    markdown: bool,
 }
 
 /// Writes them.
@@ -23,27 +27,97 @@ pub fn run(args: &Args) -> ExitCode {
     let cannot = |error: std::io::Error| {
         Failure::new(Code::Failed, format!("cannot write to {}: {error}", args.directory.display()))
     };
-    report::end(write(&args.directory).map(|()| Code::Done).map_err(cannot))
+    let written = if args.markdown { write_markdown(&args.directory) } else { write(&args.directory) };
+    report::end(written.map(|()| Code::Done).map_err(cannot))
+}
+
+fn write_markdown(directory: &Path) -> std::io::Result<()> {
+    fs::create_dir_all(directory)?;
+    fs::write(directory.join("commands.md"), reference::commands(&super::definition()))?;
+    fs::write(directory.join("settings.md"), reference::settings())
 }
 
 fn write(directory: &Path) -> std::io::Result<()> {
     fs::create_dir_all(directory)?;
-    pages(super::command(), "woodward", directory)?;
+    pages(&super::definition(), "", directory)?;
     fs::write(directory.join("woodward.toml.5"), settings())?;
     fs::write(directory.join("woodward-tree.5"), tree())
 }
 
-/// One page for a verb, and one for each below it.
-fn pages(command: clap::Command, name: &str, directory: &Path) -> std::io::Result<()> {
-    // `Command` wants a name that lives as long as the program, which is about to end.
-    let name: &'static str = Box::leak(name.to_owned().into_boxed_str());
-    let command = command.name(name).version(env!("CARGO_PKG_VERSION")).disable_help_subcommand(true);
-    for verb in command.get_subcommands().filter(|verb| !verb.is_hide_set() && verb.get_name() != "help") {
-        pages(verb.clone(), &format!("{name}-{}", verb.get_name()), directory)?;
+/// Writes the page of the command at `path`, such as `units lint`, and those of its subcommands.
+fn pages(command: &clap::Command, path: &str, directory: &Path) -> std::io::Result<()> {
+    for below in help::visible(command) {
+        pages(below, &help::join(path, below.get_name()), directory)?;
     }
+    let name = page_name(path);
+    // `Command` wants a name that lives as long as the program, which is about to exit.
+    let title: &'static str = name.clone().leak();
+    let man = Man::new(command.clone().name(title)).source(format!("woodward {}", env!("CARGO_PKG_VERSION")));
     let mut page = Vec::new();
-    Man::new(command).source(format!("woodward {}", env!("CARGO_PKG_VERSION"))).render(&mut page)?;
+    man.render_title(&mut page)?;
+    man.render_name_section(&mut page)?;
+    man.render_synopsis_section(&mut page)?;
+    man.render_description_section(&mut page)?;
+    if let Some(note) = command.get_after_long_help().or(command.get_after_help()) {
+        page.extend(format!(".PP\n{}\n", plain(&note.to_string())).bytes());
+    }
+    man.render_options_section(&mut page)?;
+    page.extend((subcommands(command, path) + &closing_sections(path)).bytes());
     fs::write(directory.join(format!("{name}.1")), page)
+}
+
+fn page_name(path: &str) -> String {
+    help::join("woodward", path).replace(' ', "-")
+}
+
+/// Formats one entry of a list.
+fn item(term: &str, text: &str) -> String {
+    format!(".TP\n.B {}\n{}\n", plain(term), plain(text))
+}
+
+/// Returns the section COMMANDS, which has the groups of `woodward --help` on the main page.
+fn subcommands(command: &clap::Command, path: &str) -> String {
+    let entry = |below: &clap::Command| {
+        item(&format!("{}(1)", page_name(&help::join(path, below.get_name()))), &help::summary(below))
+    };
+    let mut list = String::new();
+    if path.is_empty() {
+        for (heading, commands) in help::groups(command) {
+            list += &format!(".SS {heading}\n");
+            list.extend(commands.into_iter().filter(|below| below.get_name() != "help").map(entry));
+        }
+    } else {
+        list.extend(help::visible(command).map(entry));
+    }
+    if list.is_empty() { list } else { format!(".SH COMMANDS\n{list}") }
+}
+
+/// Returns the sections from EXIT STATUS to SEE ALSO.
+fn closing_sections(path: &str) -> String {
+    let mut text = ".SH EXIT STATUS\n".to_owned();
+    text.extend(help::EXIT_STATUS.iter().map(|(code, about)| item(&code.number().to_string(), about)));
+    if path.is_empty() || path == "run" {
+        text += ".PP\n";
+        text += &plain(
+            "run exits with the status of the essential service if that service stopped the tree. \
+             run -- COMMAND exits with the status of the command.",
+        );
+        text.push('\n');
+    }
+    for (title, entries) in [("ENVIRONMENT", help::ENVIRONMENT), ("FILES", help::FILES)] {
+        text += &format!(".SH {title}\n");
+        text.extend(entries.iter().map(|(name, about)| item(name, about)));
+    }
+    text += ".SH EXAMPLES\n";
+    for example in help::examples(path) {
+        let line = plain(&example.line).replace('\'', "\\(aq").replace('~', "\\(ti");
+        text += &format!(".PP\n{}:\n.PP\n.RS 4\n.nf\n{line}\n.fi\n.RE\n", plain(example.purpose));
+    }
+    text += ".SH SEE ALSO\n";
+    if !path.is_empty() {
+        text += ".BR woodward (1),\n";
+    }
+    text + ".BR woodward\\-tree (5),\n.BR woodward.toml (5)\n"
 }
 
 /// Text of a page: nothing in it is a request of troff.
@@ -68,15 +142,12 @@ fn head(name: &str, about: &str) -> String {
 fn settings() -> String {
     let mut page = head("woodward.toml", "settings of the woodward daemon");
     page += ".SH DESCRIPTION\n";
-    page += &plain(
-        "/etc/woodward/woodward.toml and woodward.toml.d/*.toml beside it; users other than root have theirs in \
-         ~/.config/woodward. Each key can be set in the environment, in capitals and with WOODWARD_ in front, and by \
-         woodward run --set KEY=VALUE. woodward settings prints what holds, and where each value comes from.",
-    );
+    page += &plain(&reference::ABOUT_SETTINGS.trim_end().replace('`', ""));
     page += "\n.SH KEYS\n";
     for key in KEYS {
-        let default = if key.default.is_empty() { "nothing" } else { key.default };
-        page += &format!(".TP\n.B {}\n{}. Default: {}.\n", plain(key.name), plain(key.about), plain(default));
+        let default = if key.default.is_empty() { "empty" } else { key.default };
+        page +=
+            &item(key.name, &format!("{}\nDefault: {default}. Allowed: {}.", key.about, key.takes.allowed()));
     }
     page + ".SH SEE ALSO\n.BR woodward (1),\n.BR woodward\\-tree (5)\n"
 }
@@ -85,8 +156,9 @@ fn tree() -> String {
     let mut page = head("woodward-tree", "tree files of woodward");
     page += ".SH DESCRIPTION\n";
     page += &plain(
-        "A tree file is TOML: the keys of a supervisor, and below it [[child]] tables, each a worker with a command or a \
-         supervisor with children of its own. woodward check FILE says what is wrong with one, woodward plan FILE what it means.",
+        "A tree file is a TOML file that describes a root supervisor and its children. Each [[child]] table is either a \
+         service or a supervisor with children of its own. woodward check FILE reports errors in a tree file, and \
+         woodward plan FILE shows how it would run.",
     );
     page.push('\n');
     // The schema is made of the reader's own tables.
@@ -94,7 +166,7 @@ fn tree() -> String {
     let places = [
         ("KEYS OF THE TREE", schema.get("properties")),
         ("KEYS OF A SUPERVISOR", schema.pointer("/definitions/supervisor/properties")),
-        ("KEYS OF A WORKER", schema.pointer("/definitions/worker/properties")),
+        ("KEYS OF A SERVICE", schema.pointer("/definitions/worker/properties")),
     ];
     for (title, keys) in places {
         page += &format!(".SH {title}\n");
@@ -116,7 +188,9 @@ mod tests {
         write(directory.path()).expect("the pages are written");
         let read = |name: &str| fs::read_to_string(directory.path().join(name)).expect("the page is there");
         for page in ["woodward.1", "woodward-run.1", "woodward-units-generate.1"] {
-            assert!(read(page).contains(".SH SYNOPSIS"), "{page}");
+            for section in ["SYNOPSIS", "EXIT STATUS", "ENVIRONMENT", "FILES", "EXAMPLES"] {
+                assert!(read(page).contains(&format!(".SH {section}\n")), "{page}: {section}");
+            }
         }
         assert!(read("woodward.toml.5").contains(".B history_keep\n"));
         assert!(read("woodward-tree.5").contains(".B memory_max\n"));

@@ -20,6 +20,7 @@ mod differing;
 mod events;
 mod forget;
 mod guard;
+mod help;
 mod hints;
 mod hold;
 mod import;
@@ -33,6 +34,7 @@ mod pacemaker;
 mod page;
 mod plan;
 mod ready;
+mod reference;
 mod release;
 mod reload;
 mod replay;
@@ -68,13 +70,13 @@ use std::process::ExitCode;
 
 use crate::os::stage;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{Arg, ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand, ValueHint};
 
 use crate::daemon::{self, trial};
 pub use crate::report;
 use report::{Code, Failure};
 
-/// Supervision trees by Erlang's rules for the services of a machine.
+/// A process supervisor that applies Erlang/OTP supervision trees to services
 #[derive(Parser)]
 #[command(name = "woodward", version, max_term_width = 80)]
 struct Cli {
@@ -139,6 +141,8 @@ enum Verb {
     Ocf(ocf::Args),
     Completions(completions::Args),
     #[command(hide = true)]
+    Complete(completions::CompleteArgs),
+    #[command(hide = true)]
     Manual(manual::Args),
 }
 
@@ -153,11 +157,16 @@ pub fn main() -> ExitCode {
     if let Some(code) = woodward_keeper::resume(crate::os::members) {
         return ExitCode::from(code);
     }
-    let cli = match Cli::try_parse_from(line(std::env::args_os())) {
+    let words = move_socket(line(std::env::args_os()).collect());
+    let parsed = Cli::command().try_get_matches_from(&words).and_then(|mut matches| {
+        report::use_json(wants_json(&matches));
+        Cli::from_arg_matches_mut(&mut matches)
+    });
+    let cli = match parsed {
         Ok(cli) => cli,
         Err(error) => {
-            let whole = command().try_get_matches_from(line(std::env::args_os()));
-            return refused(&whole.err().unwrap_or(error));
+            let whole = command().try_get_matches_from(&words);
+            return refused(&whole.err().unwrap_or(error), words.get(1..).unwrap_or_default());
         }
     };
     if !matches!(cli.verb, Verb::Run(_)) {
@@ -209,6 +218,7 @@ pub fn main() -> ExitCode {
         Verb::Pacemaker(args) => pacemaker::run(args),
         Verb::Ocf(args) => ocf::run(&args),
         Verb::Completions(args) => completions::run(args),
+        Verb::Complete(args) => completions::complete(&args),
         Verb::Manual(args) => manual::run(&args),
     }
 }
@@ -221,15 +231,49 @@ fn line(args: impl Iterator<Item = OsString>) -> impl Iterator<Item = OsString> 
     args.next().into_iter().chain(verb).chain(args)
 }
 
-/// The whole command line with all its texts: for help, and for completions.
-fn command() -> clap::Command {
-    let mut command = Cli::command();
+/// Moves a `--socket` that precedes the command to just after it, where the command's own option reads it.
+fn move_socket(mut words: Vec<OsString>) -> Vec<OsString> {
+    let length = match words.get(1).map(|word| word.as_encoded_bytes()) {
+        Some(b"--socket") => 2,
+        Some(word) if word.starts_with(b"--socket=") => 1,
+        _ => return words,
+    };
+    let names = verbs(words.iter().skip(1 + length).cloned());
+    if !names.starts_with("help ") {
+        let end = (1 + length + names.split_whitespace().count()).min(words.len());
+        if end > 1 + length {
+            words[1..end].rotate_left(length);
+        }
+    }
+    words
+}
+
+/// Returns whether the innermost command was given `--json`.
+fn wants_json(matches: &ArgMatches) -> bool {
+    match matches.subcommand() {
+        Some((_, below)) => wants_json(below),
+        None => matches!(matches.try_get_one::<bool>("json"), Ok(Some(true))),
+    }
+}
+
+/// Returns the command line with all subcommands and options built, but without the additions of [`help`].
+fn definition() -> clap::Command {
+    // `move_socket` implements this option; it is declared for the help and the completions.
+    let socket = Arg::new("socket").long("socket").value_name("PATH").value_hint(ValueHint::FilePath);
+    let mut command = Cli::command().arg(socket.help("The daemon's socket; may also follow the command"));
     command.build();
     command
 }
 
-/// Help and version are asked for and end well; everything else is wrong use.
-fn refused(error: &clap::Error) -> ExitCode {
+/// Returns the command line with its complete help.
+fn command() -> clap::Command {
+    help::apply(definition())
+}
+
+/// Prints the help, the version or a usage error. `words` are the arguments without the program's name.
+fn refused(error: &clap::Error, words: &[OsString]) -> ExitCode {
+    report::use_json(words.iter().take_while(|word| *word != "--").any(|word| word == "--json"));
+    let above = verbs(words.iter().cloned());
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
             report::print(&error.render().to_string());
@@ -244,13 +288,12 @@ fn refused(error: &clap::Error) -> ExitCode {
                 Some(ContextValue::String(word)) => word.as_str(),
                 _ => "",
             };
-            let failure = Failure::usage(format!("cannot do {word:?}: no such verb"));
-            let line = command();
-            let ours: Vec<&str> = line.get_subcommands().map(clap::Command::get_name).collect();
-            let above = verbs(std::env::args_os().skip(1));
+            let failure = Failure::usage(format!("unknown command {word:?}"));
+            let line = definition();
+            let ours: Vec<&str> = help::visible(&line).map(clap::Command::get_name).chain(["help"]).collect();
             match hints::verb(word, &ours).filter(|_| above.is_empty()) {
                 Some(hint) => failure.hint(hint),
-                None => failure.hint(format!("woodward {above}--help")),
+                None => failure.hint(format!("woodward {above}--help lists the commands")),
             }
             .report()
         }
@@ -258,7 +301,7 @@ fn refused(error: &clap::Error) -> ExitCode {
             let text = error.render().to_string();
             let text = text.strip_prefix("error: ").unwrap_or(&text);
             let what: Vec<&str> = text.lines().take_while(|line| !line.is_empty()).map(str::trim).collect();
-            let hint = format!("woodward {}--help", verbs(std::env::args_os().skip(1)));
+            let hint = format!("woodward {above}--help shows the usage");
             Failure::usage(format!("cannot read the command line: {}", what.join(" "))).hint(hint).report()
         }
     }
@@ -266,7 +309,7 @@ fn refused(error: &clap::Error) -> ExitCode {
 
 /// The verbs a command line begins with, each with a blank behind it. What follows them may be in any encoding.
 fn verbs(words: impl Iterator<Item = OsString>) -> String {
-    let (mut at, mut verbs) = (command(), String::new());
+    let (mut at, mut verbs) = (definition(), String::new());
     for word in words {
         let Some(verb) = at.find_subcommand(&word).cloned() else { break };
         verbs.push_str(&format!("{} ", verb.get_name()));
@@ -314,6 +357,19 @@ mod tests {
         check(&[b"units", b"generate", b"--nonsense"], "units generate ");
         check(&[b"--nonsense"], "");
         check(&[b"why", b"caf\xe9"], "why ");
+    }
+
+    #[test]
+    fn a_leading_socket_moves_behind_the_command() {
+        let check = |given: &str, expected: &str| {
+            let words = |line: &str| line.split(' ').map(OsString::from).collect::<Vec<_>>();
+            assert_eq!(move_socket(words(given)), words(expected));
+        };
+        check("w --socket s stop web", "w stop --socket s web");
+        check("w --socket=s cluster move shop", "w cluster move --socket=s shop");
+        for unchanged in ["w", "w --socket", "w --socket s", "w --socket s frob", "w --socket s help stop"] {
+            check(unchanged, unchanged);
+        }
     }
 
     #[test]

@@ -22,11 +22,11 @@ const WHOLE_IDS: MatchOptions = MatchOptions {
 /// Who is meant.
 #[derive(clap::Args)]
 pub struct Selection {
-    /// Children or subtrees: paths, any unique ends of them, or patterns such as
-    /// 'site/web*'
+    /// Services or supervisors: full paths, unique suffixes of paths, or patterns
+    /// such as 'site/web*'
     #[arg(value_name = "PATH", required_unless_present = "all")]
     pub paths: Vec<String>,
-    /// Every tree
+    /// Select every tree
     #[arg(long, conflicts_with = "paths")]
     pub all: bool,
 }
@@ -42,7 +42,7 @@ impl Selection {
     pub fn locate<'c>(&self, client: &'c Client) -> Result<Vec<(&'c Endpoint, String)>, Failure> {
         let mut found: Vec<(&Endpoint, String)> = Vec::new();
         if self.all || self.paths.iter().any(|asked| is_pattern(asked)) {
-            warn_if_silent(client, "what it runs is left as it is");
+            warn_if_silent(client, "its services are not affected");
         }
         if self.all {
             let trees =
@@ -62,7 +62,7 @@ impl Selection {
                 found.extend(matching(asked, paths)?.into_iter().map(|path| (endpoint, path.to_owned())));
             }
             if found.len() == before {
-                let failure = Failure::usage(format!("cannot find {asked}: no path is like it"));
+                let failure = Failure::usage(format!("cannot find {asked}: no path matches this pattern"));
                 return Err(failure.hint("woodward status --all shows all paths"));
             }
         }
@@ -87,7 +87,7 @@ pub(super) fn matching<'a>(
 ) -> Result<Vec<&'a str>, Failure> {
     let pattern = pattern.trim_matches('/');
     let compiled = Pattern::new(pattern)
-        .map_err(|error| Failure::usage(format!("cannot read the pattern {pattern}: {}", error.msg)))?;
+        .map_err(|error| Failure::usage(format!("cannot parse the pattern {pattern}: {}", error.msg)))?;
     let ends = |path: &'a str| std::iter::successors(Some(path), |path| Some(path.split_once('/')?.1));
     let fits = |path: &&'a str| ends(path).any(|end| compiled.matches_with(end, WHOLE_IDS));
     Ok(paths.filter(fits).collect())

@@ -13,16 +13,17 @@ use crate::daemon::trees::{unread, variable};
 use crate::report::{self, Code, Failure};
 use crate::settings::{self, Flag, Loaded, Setting, keys};
 
-/// Prints the settings of the daemon, each with its origin
+/// Show the daemon's settings and where each value comes from
 ///
-/// Of a running daemon: what it really uses. `now` marks what the next one
-/// would use instead, because a file or the environment has changed since.
+/// For a running daemon, these are the values in effect. If a file or the
+/// environment has changed since the daemon started, a line marked `now` shows
+/// the value that a new daemon would use.
 #[derive(clap::Args)]
 pub struct Args {
-    /// As an array of objects
+    /// Print a JSON array with one object per daemon
     #[arg(long)]
     json: bool,
-    /// As if this flag were given to `run`
+    /// Override a setting, as `run --set` would
     #[arg(long, value_name = "KEY=VALUE", value_parser = variable)]
     set: Vec<Flag>,
     #[command(flatten)]
@@ -54,7 +55,7 @@ pub fn run(args: Args) -> ExitCode {
 }
 
 /// What is said of a daemon that does not answer.
-const MISSING: &str = "its settings are missing";
+const MISSING: &str = "its settings are not shown";
 
 fn print(args: &Args) -> Result<Code, Failure> {
     let mut here = settings::load(&args.set).map_err(unread)?;
@@ -102,7 +103,7 @@ fn of_daemon(client: &Client, endpoint: &Endpoint, here: &Loaded) -> Result<Shee
 fn text(sheet: &Sheet) -> String {
     let mut out = match &sheet.socket {
         Some(socket) => format!("{} at {}\n", sheet.trees.join(", "), socket.display()),
-        None => "no woodward runs here; one that is started now would use\n".to_owned(),
+        None => "woodward is not running; a new daemon would use these settings:\n".to_owned(),
     };
     let key = keys::names().map(str::len).max().unwrap_or_default();
     let value = sheet.settings.iter().map(|line| shown(&line.setting.value).chars().count());

@@ -24,7 +24,7 @@ use report::{Code, Failure, end};
 const RETRY_DELAY: u16 = 100;
 
 const HELP: &str = "\
-Supervision trees by Erlang's rules: the small build, an init for containers
+A process supervisor with supervision trees (small build: a container init)
 
 Usage: woodward run [OPTIONS] FILE...
        woodward run [OPTIONS] -- COMMAND [ARGS]...
@@ -33,13 +33,13 @@ Usage: woodward run [OPTIONS] FILE...
        woodward is-up [--wait TIME] [--socket PATH] [PATH]
 
 run FILE:       --socket PATH, --state DIR, --var NAME=VALUE, --set KEY=VALUE,
-                --at PATH (only the subtree there),
-                --init (tell orphans, pass signals on, where this is not PID 1)
+                --at PATH (run only this subtree),
+                --init (act as an init even if woodward is not PID 1)
 run -- COMMAND: --signals tree|group|process, --rewrite FROM:TO,
                 --success CODE, --grace TIME, --parent-death SIGNAL, --verbose
 
-Not in this build: all other verbs (why, logs, events, start, stop, restart,
-hold, release, plan, simulate, ...) and files of settings.
+This build has no other commands (why, logs, events, start, stop, restart,
+hold, release, plan, simulate, ...) and does not read settings files.
 ";
 
 /// Reads the command line and does what it says.
@@ -57,28 +57,29 @@ pub fn main() -> ExitCode {
     if verb != "run" {
         woodward_keeper::first::unblock();
     }
-    let done = match verb.as_str() {
-        "run" => return read_run(words).map_or_else(|failure| failure.report(), run::run),
-        "trial" => return read_daemon(words).map_or_else(|failure| failure.report(), trial::run),
-        "daemon" => return read_daemon(words).map_or_else(|failure| failure.report(), daemon::run),
-        "check" => check(words),
-        "status" => status(words),
-        "is-up" => is_up(words),
-        "--help" | "-h" => {
-            report::print(HELP);
-            Ok(Code::Done)
-        }
-        "--version" | "-V" => {
-            report::print(concat!("woodward ", env!("CARGO_PKG_VERSION"), " (small build)\n"));
-            Ok(Code::Done)
-        }
-        "" => {
-            report::say(HELP.trim_end());
-            Ok(Code::Usage)
-        }
-        _ => Err(Failure::usage(format!("cannot do {verb:?}: no such verb in the small build"))
-            .hint("woodward --help")),
-    };
+    let done =
+        match verb.as_str() {
+            "run" => return read_run(words).map_or_else(|failure| failure.report(), run::run),
+            "trial" => return read_daemon(words).map_or_else(|failure| failure.report(), trial::run),
+            "daemon" => return read_daemon(words).map_or_else(|failure| failure.report(), daemon::run),
+            "check" => check(words),
+            "status" => status(words),
+            "is-up" => is_up(words),
+            "--help" | "-h" => {
+                report::print(HELP);
+                Ok(Code::Done)
+            }
+            "--version" | "-V" => {
+                report::print(concat!("woodward ", env!("CARGO_PKG_VERSION"), " (small build)\n"));
+                Ok(Code::Done)
+            }
+            "" => {
+                report::say(HELP.trim_end());
+                Ok(Code::Usage)
+            }
+            _ => Err(Failure::usage(format!("unknown command {verb:?} in the small build"))
+                .hint("woodward --help")),
+        };
     end(done)
 }
 
@@ -174,7 +175,8 @@ fn read_run(words: VecDeque<OsString>) -> Result<run::Args, Failure> {
     let mut line = Line::read(words, &[&OF_TREES[..], &OF_COMMAND].concat(), &["init", "verbose"])?;
     let of_trees = !line.operands.is_empty() || line.has("init") || OF_TREES.iter().any(|o| line.has(o));
     if !line.command.is_empty() && of_trees {
-        let message = "cannot read the command line: trees and a command do not mix";
+        let message =
+            "cannot read the command line: tree files and their options cannot be combined with -- COMMAND";
         return Err(Failure::usage(message).hint("woodward --help"));
     }
     Ok(run::Args {
@@ -185,7 +187,9 @@ fn read_run(words: VecDeque<OsString>) -> Result<run::Args, Failure> {
         command: command::Args {
             signals: line.last("signals", command::reach)?,
             rewrite: line.all("rewrite", command::rewrite)?,
-            success: line.all("success", |code| code.parse().map_err(|_| "not 0 to 255".to_owned()))?,
+            success: line.all("success", |code| {
+                code.parse().map_err(|_| "expected a number from 0 to 255".to_owned())
+            })?,
             grace: line.last("grace", time)?,
             parent_death: line.last("parent-death", command::signal)?,
             verbose: line.has("verbose"),
@@ -221,6 +225,7 @@ fn check(words: VecDeque<OsString>) -> Result<Code, Failure> {
 
 fn status(words: VecDeque<OsString>) -> Result<Code, Failure> {
     let line = Line::read(words, &["socket"], &["json"])?;
+    report::use_json(line.has("json"));
     let below = asked(&line).map(|path| format!("/{path}")).unwrap_or_default();
     for answer in ask(&line, &format!("/v1/status{below}"))? {
         if line.has("json") {
@@ -240,6 +245,7 @@ fn status(words: VecDeque<OsString>) -> Result<Code, Failure> {
 
 fn is_up(words: VecDeque<OsString>) -> Result<Code, Failure> {
     let line = Line::read(words, &["socket", "wait"], &["json"])?;
+    report::use_json(line.has("json"));
     let until = clock::now() + line.last("wait", time)?.unwrap_or_default();
     let address = asked(&line).map_or_else(|| "/v1/up".to_owned(), |path| format!("/v1/up?path={path}"));
     loop {
@@ -292,13 +298,13 @@ fn ask(line: &Line, address: &str) -> Result<Vec<Vec<u8>>, Failure> {
         (false, _) => Ok(answers),
         (true, Some(problem)) => Err(problem.into()),
         (true, None) => Err(Failure::new(Code::NoDaemon, "cannot reach a daemon: no woodward runs here")
-            .hint("woodward run FILE, or --socket PATH")),
+            .hint("start one with woodward run FILE, or name its socket with --socket PATH")),
     }
 }
 
 fn understood<T: serde::de::DeserializeOwned>(answer: &[u8]) -> Result<T, Failure> {
     serde_json::from_slice(answer)
-        .map_err(|why| Failure::new(Code::TryAgain, format!("cannot understand the daemon: {why}")))
+        .map_err(|why| Failure::new(Code::TryAgain, format!("cannot parse the daemon's response: {why}")))
 }
 
 impl From<Problem> for Failure {

@@ -11,7 +11,7 @@ use crate::settings::{self, Settings};
 /// The choice every verb has that talks to a daemon.
 #[derive(clap::Args)]
 pub struct Target {
-    /// Socket of the daemon [default: all there are]
+    /// The daemon's socket [default: $WOODWARD_SOCKET, or all daemons]
     #[arg(long, value_name = "PATH")]
     socket: Option<PathBuf>,
 }
@@ -48,7 +48,9 @@ impl Target {
 pub fn host() -> Host {
     let settings = settings::load(&[]).map_or_else(
         |refused| {
-            say(format_args!("{refused}\nwarning: looking in the default places: settings cannot be read"));
+            say(format_args!(
+                "{refused}\nwarning: cannot read the settings; looking for daemons in the default directories"
+            ));
             Settings::default()
         },
         |loaded| loaded.settings,
@@ -114,5 +116,5 @@ impl From<Problem> for Failure {
 
 /// JSON from a daemon that cannot be read: another version, or no woodward at all.
 pub fn misread(error: &serde_json::Error) -> Problem {
-    Problem::new(75, format!("cannot understand the daemon: {error}"))
+    Problem::new(75, format!("cannot parse the daemon's response: {error}"))
 }

@@ -121,7 +121,9 @@ fn after(mut delay: Duration, mut action: impl FnMut() + Send + 'static) -> Send
     });
     // An operator must be able to stop services on a host that has run out of threads.
     if let Err(error) = spawned {
-        report::say(format_args!("warning: cannot watch the time while waiting: {error}"));
+        report::say(format_args!(
+            "warning: cannot start the thread for --timeout and progress messages: {error}"
+        ));
     }
     sender
 }
@@ -162,7 +164,7 @@ impl Watcher {
     fn exit(&self, failure: &Failure) {
         let subject = lock(&self.subject);
         if subject.is_some() {
-            say(&failure.to_string(), false);
+            say(&failure.render(), false);
             std::process::exit(failure.code.number().into());
         }
     }

@@ -16,7 +16,7 @@ pub struct Key {
     pub default: &'static str,
     /// What it takes.
     pub takes: Takes,
-    /// What it does, in a clause.
+    /// What it does, in whole sentences.
     pub about: &'static str,
 }
 
@@ -58,78 +58,185 @@ const G: u64 = 1 << 30;
 
 /// All keys, in the order they are shown.
 pub const KEYS: &[Key] = &[
-    key("trees", "/etc/woodward/trees", Takes::Directory, "tree files that run when none is named"),
-    key("runtime_directory", "", Takes::Directory, "sockets and run state; empty: by user"),
-    key("state_directory", "", Takes::Directory, "histories; empty: by user"),
-    key("socket_group", "", Takes::Name, "group whose members may talk to the daemon; empty: none"),
-    key("format", "text", Takes::Word(&["text", "json"]), "facts and lines on the console"),
+    key(
+        "trees",
+        "/etc/woodward/trees",
+        Takes::Directory,
+        "Directory of the tree files that `woodward run` starts when no file is named.",
+    ),
+    key(
+        "runtime_directory",
+        "",
+        Takes::Directory,
+        "Directory for sockets and run state. If empty, root uses /run/woodward and other users use \
+         $XDG_RUNTIME_DIR/woodward.",
+    ),
+    key(
+        "state_directory",
+        "",
+        Takes::Directory,
+        "Directory for the history. If empty, root uses /var/lib/woodward and other users use \
+         $XDG_STATE_HOME/woodward.",
+    ),
+    key(
+        "socket_group",
+        "",
+        Takes::Name,
+        "Unix group whose members may use the daemon's socket. If empty, no group has access.",
+    ),
+    key(
+        "format",
+        "text",
+        Takes::Word(&["text", "json"]),
+        "Format of the events and service output that the daemon prints on the console.",
+    ),
     key(
         "journal",
         "auto",
         Takes::Word(&["auto", "on", "off"]),
-        "write to the journal; auto: if there is one",
+        "Whether to write to the systemd journal. With `auto`, woodward does so if a journal is available.",
     ),
     key(
         "log_level",
         "warn",
         Takes::Word(&["off", "error", "warn", "info", "debug", "trace"]),
-        "woodward's own diagnostics, from this weight on",
+        "Lowest severity of woodward's own diagnostic messages that is logged.",
     ),
-    key("history_max_size", "4M", Takes::Size(64 << 10, G), "size of one file of the history"),
-    key("history_keep", "7", Takes::Count(0, 1000), "old files of the history kept"),
-    key("memory_facts", "2M", Takes::Size(64 << 10, G), "facts in memory, all children together"),
-    key("memory_facts_per_child", "256", Takes::Count(16, 100_000), "facts in memory for each child"),
-    key("memory_lines", "64K", Takes::Size(1 << 10, 64 * M), "lines of output in memory for each child"),
-    key("memory_queue", "8M", Takes::Size(64 << 10, G), "what may wait for each slow disk, journal, console"),
+    key("history_max_size", "4M", Takes::Size(64 << 10, G), "Size at which a history file is rotated."),
+    key("history_keep", "7", Takes::Count(0, 1000), "Number of rotated history files to keep."),
+    key(
+        "memory_facts",
+        "2M",
+        Takes::Size(64 << 10, G),
+        "Memory for recent events, for all services together.",
+    ),
+    key(
+        "memory_facts_per_child",
+        "256",
+        Takes::Count(16, 100_000),
+        "Number of recent events kept in memory for each service and supervisor.",
+    ),
+    key("memory_lines", "64K", Takes::Size(1 << 10, 64 * M), "Memory for the recent output of each service."),
+    key(
+        "memory_queue",
+        "8M",
+        Takes::Size(64 << 10, G),
+        "Size of the write queue for each destination (disk, journal or console) that is slow.",
+    ),
     key(
         "evict_within",
         "10s",
         Takes::Time(Duration::from_secs(3600)),
-        "what runs and is in no tree any more has so long to stop",
+        "Time that a running service gets to stop when it is no longer in any tree.",
     ),
-    key("chaos", "off", Takes::Word(&["off", "on"]), "let `woodward chaos` do harm here"),
+    key(
+        "chaos",
+        "off",
+        Takes::Word(&["off", "on"]),
+        "Whether `woodward chaos` may inject faults into this daemon's services.",
+    ),
     key(
         "flush_within",
         "2s",
         Takes::Time(Duration::from_secs(60)),
-        "how long the daemon's end waits for disk, journal and console",
+        "Time that an exiting daemon waits for pending writes to the disk, the journal and the console.",
     ),
-    key("node", "", Takes::Id, "name of this node in its cluster; empty: the host's"),
-    key("cluster", "woodward", Takes::Id, "name of the cluster: the first part of its keys in etcd"),
-    key("etcd", "", Takes::Urls(9), "members of etcd; empty: no cluster"),
-    key("etcd_user", "", Takes::Text("a user of etcd"), "who logs in; empty: nobody"),
-    key("etcd_password_file", "", Takes::File, "with the password in its first line"),
-    key("etcd_ca", "", Takes::File, "certificates that etcd's must be signed by; empty: the system's"),
-    key("etcd_certificate", "", Takes::File, "certificate shown to etcd"),
-    key("etcd_key", "", Takes::File, "its key"),
-    key("mail_to", "", Takes::Texts("addresses"), "who is told what a person must know; empty: nobody"),
-    key("mail_from", "", Takes::Text("an address"), "whose mail that is; empty: woodward at this host"),
-    key("sendmail", "/usr/sbin/sendmail", Takes::File, "program that sends mail"),
+    key("node", "", Takes::Id, "Name of this node in its cluster. If empty, the host name is used."),
+    key("cluster", "woodward", Takes::Id, "Name of the cluster, which is the prefix of its keys in etcd."),
+    key(
+        "etcd",
+        "",
+        Takes::Urls(9),
+        "URLs of the etcd members. If empty, this node is not part of an etcd cluster.",
+    ),
+    key(
+        "etcd_user",
+        "",
+        Takes::Text("a user name"),
+        "User name for etcd. If empty, woodward does not log in.",
+    ),
+    key("etcd_password_file", "", Takes::File, "File whose first line is the password of `etcd_user`."),
+    key(
+        "etcd_ca",
+        "",
+        Takes::File,
+        "CA certificates for verifying etcd. If empty, the system's CA certificates are used.",
+    ),
+    key("etcd_certificate", "", Takes::File, "Client certificate that woodward presents to etcd."),
+    key("etcd_key", "", Takes::File, "Private key for `etcd_certificate`."),
+    key(
+        "mail_to",
+        "",
+        Takes::Texts("email addresses"),
+        "Email addresses that receive alerts. If empty, no email is sent.",
+    ),
+    key(
+        "mail_from",
+        "",
+        Takes::Text("an email address"),
+        "Sender address of alert emails. If empty, it is woodward at this host.",
+    ),
+    key(
+        "sendmail",
+        "/usr/sbin/sendmail",
+        Takes::File,
+        "Program that sends alert emails, unless `smtp` is set.",
+    ),
     key(
         "smtp",
         "",
         Takes::Text("smtp://HOST:PORT or smtp://USER@HOST:PORT?password_file=FILE; also smtps://"),
-        "mail server in place of that program",
+        "SMTP server that sends alert emails instead of `sendmail`.",
     ),
-    key("webhook", "", Takes::Urls(1), "where the same is posted to, as JSON; empty: nowhere"),
-    key("watchdog_device", "", Takes::File, "device that resets this host past the deadline; empty: none"),
-    key("web_listen", "127.0.0.1:8470", Takes::Listen, "where `woodward web` listens"),
+    key(
+        "webhook",
+        "",
+        Takes::Urls(1),
+        "URL to which alerts are posted as JSON. If empty, no webhook is called.",
+    ),
+    key(
+        "watchdog_device",
+        "",
+        Takes::File,
+        "Watchdog device, such as /dev/watchdog, that resets this host if services outlive the node's lease. \
+         If empty, none is used.",
+    ),
+    key("web_listen", "127.0.0.1:8470", Takes::Listen, "Address and port on which `woodward web` listens."),
     key(
         "web_names",
         "",
-        Takes::Texts("names of hosts"),
-        "what browsers call its host, besides localhost, the host's own name and addresses",
+        Takes::Texts("host names"),
+        "Host names under which browsers may reach the web console, besides localhost and the host's own name \
+         and addresses.",
     ),
     key(
         "web_accounts",
         "",
         Takes::File,
-        "who may log in; empty: web-accounts in root's or the user's settings",
+        "File with the accounts of the web console. If empty, it is web-accounts in the settings directory of \
+         root or the user.",
     ),
-    key("web_certificate", "", Takes::File, "certificate for https; empty: http, on loopback only"),
-    key("web_key", "", Takes::File, "its key"),
-    key("web_proxy_header", "", Takes::Name, "header in which a proxy says who it is; empty: there is none"),
-    key("web_proxy_secret", "", Takes::File, "what the proxy sends as X-Woodward-Secret is its first line"),
+    key(
+        "web_certificate",
+        "",
+        Takes::File,
+        "TLS certificate of the web console. If empty, the console uses plain HTTP and listens only on \
+         loopback.",
+    ),
+    key("web_key", "", Takes::File, "Private key for `web_certificate`."),
+    key(
+        "web_proxy_header",
+        "",
+        Takes::Name,
+        "Header in which a reverse proxy passes the user's name, such as X-Remote-User. If empty, no proxy is \
+         trusted.",
+    ),
+    key(
+        "web_proxy_secret",
+        "",
+        Takes::File,
+        "File whose first line is the secret that the reverse proxy sends as X-Woodward-Secret.",
+    ),
 ];
 
 /// The names of all keys.
@@ -158,32 +265,34 @@ impl Key {
         let allowed = |why: String| Err(format!("{why}; allowed: {}", self.takes.allowed()));
         match self.takes {
             Takes::Directory if text.is_empty() || text.starts_with('/') => Ok(()),
-            Takes::Directory => allowed(format!("\"{text}\" is no absolute path")),
+            Takes::Directory => allowed(format!("\"{text}\" is not an absolute path")),
             Takes::File if text.is_empty() || text.starts_with('/') && !text.ends_with('/') => Ok(()),
-            Takes::File => allowed(format!("\"{text}\" is no absolute path of a file")),
+            Takes::File => allowed(format!("\"{text}\" is not an absolute path to a file")),
             Takes::Id if is_id(text) && (!text.is_empty() || self.default.is_empty()) => Ok(()),
-            Takes::Id => allowed(format!("\"{text}\" is no name")),
+            Takes::Id => allowed(format!("\"{text}\" is not a valid name")),
             Takes::Text(_) | Takes::Texts(_) if text.contains(char::is_control) => {
-                allowed("it is more than a line".to_owned())
+                allowed("the value contains a line break or another control character".to_owned())
             }
             Takes::Text(_) | Takes::Texts(_) => Ok(()),
             Takes::Listen if text.parse::<std::net::SocketAddr>().is_ok() => Ok(()),
-            Takes::Listen => allowed(format!("\"{text}\" is no address with a port")),
+            Takes::Listen => allowed(format!("\"{text}\" is not an IP address with a port")),
             Takes::Urls(most) => {
                 let urls = urls(text);
                 match urls.iter().find_map(|url| wrong_url(url, self.is_for_alerts())) {
                     Some(why) => allowed(why),
-                    None if urls.len() > most => allowed(format!("{} are too many", urls.len())),
+                    None if urls.len() > most => allowed(format!("{} URLs are too many", urls.len())),
                     None => Ok(()),
                 }
             }
-            Takes::Name if text.contains(char::is_whitespace) => allowed(format!("\"{text}\" is no name")),
+            Takes::Name if text.contains(char::is_whitespace) => {
+                allowed(format!("\"{text}\" is not a valid name"))
+            }
             Takes::Name => Ok(()),
             Takes::Word(words) if words.contains(&text) => Ok(()),
             Takes::Word(words) => {
                 let near = crate::diagnostic::nearest(text, words.iter().copied());
                 let near = near.map(|word| format!(", did you mean \"{word}\"?")).unwrap_or_default();
-                allowed(format!("unknown word \"{text}\"{near}"))
+                allowed(format!("unknown value \"{text}\"{near}"))
             }
             Takes::Size(least, most) => match quantities::size(text) {
                 Ok(size) if (least..=most).contains(&size) => Ok(()),
@@ -193,7 +302,7 @@ impl Key {
             Takes::Count(least, most) => match text.parse::<u32>() {
                 Ok(count) if (least..=most).contains(&count) => Ok(()),
                 Ok(_) => allowed(format!("{text} is out of range")),
-                Err(_) => allowed(format!("\"{text}\" is no number")),
+                Err(_) => allowed(format!("\"{text}\" is not a number")),
             },
             Takes::Time(most) => match quantities::duration(text) {
                 Ok(time) if time <= most => Ok(()),
@@ -215,21 +324,21 @@ impl Takes {
         match self {
             Takes::Directory => "an absolute path such as \"/srv/woodward\", or \"\"".to_owned(),
             Takes::File => "an absolute path such as \"/etc/woodward/etcd.pem\", or \"\"".to_owned(),
-            Takes::Name => "a name without blanks, or \"\"".to_owned(),
+            Takes::Name => "a name without spaces, or \"\"".to_owned(),
             Takes::Id => "letters, digits and _ . : @ -".to_owned(),
             Takes::Text(what) => format!("{what}, or \"\""),
             Takes::Texts(what) => format!("{what}, separated by commas; or a list"),
             Takes::Listen => "\"127.0.0.1:8470\", or \"[::]:8470\" for all addresses of this host".to_owned(),
-            Takes::Urls(1) => "\"http://host:port/path\", or https, or \"\"".to_owned(),
+            Takes::Urls(1) => "an http or https URL, or \"\"".to_owned(),
             Takes::Urls(most) => {
                 format!(
-                    "up to {most} such as \"http://10.0.0.1:2379\" or https, separated by commas; or a list"
+                    "up to {most} http or https URLs such as \"http://10.0.0.1:2379\", separated by commas; or a list"
                 )
             }
             Takes::Word(words) => words.join(", "),
             Takes::Size(least, most) => format!("{} to {}, such as \"512K\"", bytes(least), bytes(most)),
             Takes::Count(least, most) => format!("{least} to {most}"),
-            Takes::Time(most) => format!("a time such as \"1m30s\", up to {}", durations::show(most)),
+            Takes::Time(most) => format!("a duration such as \"1m30s\", up to {}", durations::show(most)),
         }
     }
 }
@@ -314,7 +423,7 @@ impl TryFrom<String> for Size {
 impl TryFrom<String> for Count {
     type Error = String;
     fn try_from(text: String) -> Result<Count, String> {
-        text.parse().map(Count).map_err(|_| format!("\"{text}\" is no number"))
+        text.parse().map(Count).map_err(|_| format!("\"{text}\" is not a number"))
     }
 }
 

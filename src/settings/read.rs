@@ -86,7 +86,7 @@ impl Sources {
         let files = self.named.as_ref().map_or(self.files.as_slice(), std::slice::from_ref);
         wrong.fatal.extend(files.iter().filter(there).map(|file| {
             format!(
-                "{}: this build of woodward reads no files of settings: WOODWARD_*, or --set",
+                "{}: this build of woodward does not read settings files; use WOODWARD_* variables or --set",
                 file.display()
             )
         }));
@@ -120,7 +120,10 @@ impl Sources {
             let Some(key) = keys::KEYS.iter().find(|key| key.variable() == *name) else {
                 let lower = rest.to_lowercase();
                 if let (false, Some(near)) = (OTHERS.contains(&rest), nearest(&lower, keys::names())) {
-                    doubtful.push(format!("{name} is no setting; WOODWARD_{} is", near.to_uppercase()));
+                    doubtful.push(format!(
+                        "{name} is not a setting; did you mean WOODWARD_{}?",
+                        near.to_uppercase()
+                    ));
                 }
                 continue;
             };
@@ -228,12 +231,12 @@ fn of_file(file: &std::path::Path, must_be_there: bool, wrong: &mut Problems) ->
                     let text =
                         |value: &toml::Spanned<DeValue<'_>>| value.get_ref().as_str().map(str::to_owned);
                     let texts: Option<Vec<String>> = list.iter().map(text).collect();
-                    texts.ok_or_else(|| format!("{key}: a list of strings is wanted"))?.join(", ")
+                    texts.ok_or_else(|| format!("{key}: expected a list of strings"))?.join(", ")
                 }
-                _ => return Err(format!("{key}: no value of this kind; allowed: {}", known.takes.allowed())),
+                _ => return Err(format!("{key}: wrong type of value; allowed: {}", known.takes.allowed())),
             };
             if encoding::has_raw_bytes(&text) {
-                return Err(format!("{key}: it is in Latin-1 or the like; save the file as UTF-8"));
+                return Err(format!("{key}: the value is not valid UTF-8; save the file as UTF-8"));
             }
             known.check(&text).map(|()| text).map_err(|why| format!("{key}: {why}"))
         });

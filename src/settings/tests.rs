@@ -79,10 +79,10 @@ fn everything_wrong_is_said_with_its_place_and_what_is_allowed() {
             format!("{}:1:1: error: unknown key `histroy_keep`", file.display()),
             "did you mean `history_keep`?",
         ),
-        (format!("{}:2:1: error: journal: unknown word \"always\"", file.display()), "auto, on, off"),
-        (format!("{}:3:1: error: history_keep: no value of this kind", file.display()), "0 to 1000"),
+        (format!("{}:2:1: error: journal: unknown value \"always\"", file.display()), "auto, on, off"),
+        (format!("{}:3:1: error: history_keep: wrong type of value", file.display()), "0 to 1000"),
         (format!("{}:4:1: error: memory_facts: \"1K\" is out of range", file.display()), "64K to 1G"),
-        (format!("{}:5:1: error: format: unknown word", file.display()), "did you mean \"json\"?"),
+        (format!("{}:5:1: error: format: unknown value", file.display()), "did you mean \"json\"?"),
         (format!("{}:1:", broken.display()), "error"),
         ("WOODWARD_EVICT_WITHIN: error: ".to_owned(), "no duration"),
         ("--set colour=red: error: unknown key `colour`".to_owned(), "allowed: trees, "),
@@ -99,7 +99,10 @@ fn a_variable_that_looks_like_a_setting_is_doubted() {
         ["WOODWARD_HISTORY_KEP", "WOODWARD_PATH", "WOODWARD_SOCKET", "WOODWARD_VAR_KEEP", "WOODWARD_BED"];
     let environment = names.map(|name| (name.to_owned(), "1".to_owned())).into();
     let loaded = load_from(&Sources { environment, ..Sources::default() }, &[]).expect("no setting is wrong");
-    assert_eq!(loaded.doubtful, ["WOODWARD_HISTORY_KEP is no setting; WOODWARD_HISTORY_KEEP is"]);
+    assert_eq!(
+        loaded.doubtful,
+        ["WOODWARD_HISTORY_KEP is not a setting; did you mean WOODWARD_HISTORY_KEEP?"]
+    );
 }
 
 #[test]
@@ -154,7 +157,7 @@ fn whatever_takes_several_takes_them_as_a_list_and_as_a_text() {
         assert_eq!(value(key, &format!("[\"{one}\", \"{other}\"]")), Ok(both.clone()));
         assert_eq!(value(key, &format!("\"{both}\"")), Ok(both));
         assert_eq!(value(key, "[]"), Ok(String::new()));
-        assert!(value(key, "[1]").is_err_and(|why| why.to_string().contains("a list of strings is wanted")));
+        assert!(value(key, "[1]").is_err_and(|why| why.to_string().contains("expected a list of strings")));
     }
     let several = keys::KEYS.iter().filter(|key| key.takes.allowed().contains("separated by commas"));
     assert!(several.clone().count() > 2 && several.clone().all(|key| key.takes.is_list()));
@@ -171,7 +174,7 @@ fn what_is_on_or_off_may_be_true_or_false() {
     let settings = read("chaos = true\njournal = false\n").expect("it is clear").settings;
     assert_eq!((settings.chaos, settings.journal), (Chaos::On, Journal::Off));
     let refused = read("log_level = true\n").expect_err("how much is not said").to_string();
-    assert!(refused.contains("unknown word \"true\""), "{refused}");
+    assert!(refused.contains("unknown value \"true\""), "{refused}");
 }
 
 #[test]

@@ -5,6 +5,7 @@ mod asking;
 mod conditions;
 mod first_day;
 mod guarantees;
+mod help;
 mod logs;
 mod refusing;
 mod secrets;

@@ -31,7 +31,7 @@ fn wrong_use_is_64_and_help_is_0() {
     let bed = Bed::new();
     check(&bed, &[], 64, &["Usage: woodward"]);
     check(&bed, &["--help"], 0, &["status", "why", "restart"]);
-    check(&bed, &["ps"], 64, &["cannot do \"ps\": no such verb", "hint: woodward status"]);
+    check(&bed, &["ps"], 64, &["unknown command \"ps\"", "hint: woodward status"]);
     check(&bed, &["stop"], 64, &["cannot read the command line", "hint: woodward stop --help"]);
     check(&bed, &["hold", "web", "--for", "soon"], 64, &["--for"]);
     check(&bed, &["start", "a", "b", "--arg", "n=1"], 64, &["several templates"]);

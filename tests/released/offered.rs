@@ -37,6 +37,17 @@ fn every_verb_and_flag_of_a_release_is_still_taken() {
     none_broken(&broken);
 }
 
+#[test]
+fn the_help_yields_the_commands_and_flags_for_the_next_release() {
+    let mut lines = BTreeSet::new();
+    offers(&mut Vec::new(), &mut lines);
+    for line in ["--socket=…", "run --detach", "status x", "cluster what-if kill", "completions"] {
+        assert!(lines.contains(line), "{line} is not in {lines:#?}");
+    }
+    let mut commands = lines.iter().filter(|line| !line.contains(' '));
+    assert_eq!(commands.find(|line| is_taken(line).is_err()), None);
+}
+
 /// Nothing is done: the help comes before it, and a flag that is not known comes before the help.
 fn is_taken(line: &str) -> Result<(), String> {
     let words =
@@ -63,12 +74,17 @@ fn offers(verb: &mut Vec<String>, lines: &mut BTreeSet<String>) {
     // Behind `--` stands what is executed.
     let usage = text.lines().find(|line| line.starts_with("Usage:")).unwrap_or_default();
     let usage = usage.split("-- ").next().unwrap_or_default();
+    // The program's own help lists its commands under several headings.
+    let is_grouped = verb.is_empty();
+    let lists_commands = |section: &str| {
+        section == "Commands:" || is_grouped && !["Options:", "Environment:", "Examples:"].contains(&section)
+    };
     let mut section = "";
     for line in text.lines() {
         let word = line.split_whitespace().next().unwrap_or_default();
         match line.strip_prefix("  ") {
             None if !line.is_empty() => section = line,
-            Some(item) if section == "Commands:" && !item.starts_with(' ') => {
+            Some(item) if lists_commands(section) && !item.starts_with(' ') => {
                 verb.push(word.to_owned());
                 offers(verb, lines);
                 verb.pop();

@@ -1,0 +1,136 @@
+//! Help, completions, the generated reference, and the options that all commands share.
+
+use std::fs;
+use std::process::Command;
+
+use serde_json::Value;
+
+use super::{TREE, check};
+use crate::support::bed::{Bed, program, repository};
+
+fn running() -> Bed {
+    let mut bed = Bed::new();
+    let file = bed.write("t.toml", TREE);
+    bed.run(&[file.as_os_str()]);
+    bed.wait_until_up();
+    bed
+}
+
+#[test]
+fn the_reference_pages_match_the_program() {
+    let bed = Bed::new();
+    let generated = bed.path().join("reference");
+    check(&bed, &["manual", "--markdown", &generated.to_string_lossy()], 0, &[]);
+    for name in ["commands.md", "settings.md"] {
+        let page = repository("docs/reference").join(name);
+        let text = fs::read_to_string(generated.join(name)).expect("the page was generated");
+        if std::env::var_os("WOODWARD_UPDATE").is_some() {
+            fs::write(&page, &text).expect("the page can be written");
+        }
+        let is_current = fs::read_to_string(&page).is_ok_and(|stored| stored == text);
+        assert!(is_current, "{name} is out of date; run this test with WOODWARD_UPDATE=1");
+    }
+}
+
+#[test]
+fn help_has_groups_and_examples() {
+    let bed = Bed::new();
+    check(
+        &bed,
+        &["--help"],
+        0,
+        &["\nInspect:\n  status ", "\nControl:\n", "WOODWARD_SOCKET", "\nExamples:\n"],
+    );
+    check(&bed, &["help", "restart"], 0, &["\nExamples:\n", "\n  woodward restart db --only\n"]);
+    check(&bed, &["units", "lint", "-h"], 0, &["\n  woodward units lint nginx.service"]);
+}
+
+#[test]
+fn unknown_commands_get_hints() {
+    let bed = Bed::new();
+    check(&bed, &["frobnicate"], 64, &["unknown command \"frobnicate\"\nhint: woodward --help"]);
+    check(&bed, &["version"], 64, &["hint: woodward --version"]);
+    check(&bed, &["list"], 64, &["hint: woodward status"]);
+    check(&bed, &["attach"], 64, &["woodward logs -f"]);
+    assert!(!check(&bed, &["daemno"], 64, &[]).contains("hint: woodward daemon"));
+}
+
+#[test]
+fn the_socket_may_precede_the_command() {
+    let bed = running();
+    let socket = bed.socket().to_string_lossy().into_owned();
+    let missing = bed.path().join("missing.sock").to_string_lossy().into_owned();
+    check(&bed, &["--socket", &socket, "status"], 0, &["web"]);
+    check(&bed, &["--socket", &missing, "status"], 69, &["missing.sock"]);
+    check(&bed, &[&format!("--socket={missing}"), "cluster", "status"], 69, &["missing.sock"]);
+    check(&bed, &["--socket", &socket, "check", "t.toml"], 64, &["--socket"]);
+    check(&bed, &["--socket", &socket], 64, &[]);
+    bed.stop();
+}
+
+#[test]
+fn errors_are_json_on_standard_error_with_json() {
+    let bed = Bed::new();
+    for (args, code) in [(&["stop", "web", "--json"][..], 69), (&["status", "--json", "--nonsense"], 64)] {
+        let output = bed.client(args);
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
+        assert!(output.stdout.is_empty(), "{output:?}");
+        let error: Value = serde_json::from_slice(&output.stderr).expect("the error is JSON");
+        assert_eq!(error["code"], code);
+        assert!(error["error"].as_str().is_some_and(|text| text.starts_with("cannot ")), "{error}");
+    }
+}
+
+#[test]
+fn bash_completes_services_and_public_commands() {
+    const SCRIPT: &str = r#"
+        woodward() { "$PROGRAM" "$@"; }
+        source <(woodward completions bash)
+        function=$(complete -p woodward | sed -E 's/.*-F ([^ ]+).*/\1/')
+        COMP_WORDS=(woodward "$@") COMP_CWORD=$#
+        "$function" woodward "${COMP_WORDS[-1]}" "${COMP_WORDS[-2]}"
+        echo "${COMPREPLY[@]}"
+    "#;
+    let bed = running();
+    let complete = |words: &[&str]| {
+        let mut bash = Command::new("bash");
+        bash.args(["-c", SCRIPT, "bash"])
+            .args(words)
+            .env("PROGRAM", program())
+            .env("WOODWARD_SOCKET", bed.socket());
+        String::from_utf8_lossy(&bash.output().expect("bash can be started").stdout).trim().to_owned()
+    };
+    assert_eq!(complete(&["restart", "t/pair/"]), "t/pair/first t/pair/second");
+    assert_eq!(complete(&["logs", "-f", "w"]), "web");
+    assert_eq!(complete(&["shutdown", ""]), "t");
+    assert_eq!(complete(&["restart", "--on"]), "--only");
+    assert_eq!(complete(&["comp"]), "completions");
+    assert_eq!(complete(&["a"]), "apply availability");
+    bed.stop();
+}
+
+#[test]
+fn make_installs_and_removes_manual_pages_and_completions() {
+    let bed = Bed::new();
+    let root = bed.path().join("root");
+    let make = |target: &str| {
+        let mut make = Command::new("make");
+        make.arg("-C").arg(repository("")).args([target, "PREFIX=/usr/local"]).env_remove("MAKEFLAGS");
+        make.arg(format!("DESTDIR={}", root.display())).env("PROGRAM", program());
+        let output = make.output().expect("make can be started");
+        assert!(output.status.success(), "{output:?}");
+    };
+    make("install");
+    for file in [
+        "man/man1/woodward-cluster-move.1",
+        "man/man5/woodward-tree.5",
+        "bash-completion/completions/woodward",
+        "zsh/site-functions/_woodward",
+        "fish/vendor_completions.d/woodward.fish",
+    ] {
+        assert!(root.join("usr/local/share").join(file).is_file(), "{file}");
+    }
+    make("uninstall");
+    let left = Command::new("find").arg(&root).args(["-type", "f"]).output().expect("find can be started");
+    assert_eq!(String::from_utf8_lossy(&left.stdout), "");
+}
