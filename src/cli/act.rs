@@ -14,7 +14,8 @@ use super::style::{Style, blanks, width};
 use super::target::{Target, misread};
 use super::wait::{self, Timeout, Wait};
 use crate::control::client::{Client, Endpoint, encode};
-use crate::control::message::{Problem, Step};
+use crate::control::message::{Problem, Shown, Step};
+use crate::control::waiting::describe;
 use crate::os::clock;
 use crate::record::fact::FactLine;
 use crate::record::format::{self, about, is_within, leaf, parent};
@@ -54,6 +55,44 @@ pub struct ChildRequest<'a> {
 /// Asks for each path in turn. All paths are looked up first: if one is wrong, nothing is done.
 pub fn act(args: &RequestArgs, request: &ChildRequest<'_>) -> ExitCode {
     report::end(all(args, request))
+}
+
+/// Prints what a `stop` or `restart` would affect. It only reads from the daemon.
+pub fn preview(args: &RequestArgs, request: &ChildRequest<'_>) -> ExitCode {
+    report::end(preview_all(args, request))
+}
+
+fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, Failure> {
+    let _wait = Wait::start(&format!("preview the {}", request.verb), &args.timeout);
+    let client = args.target.client()?;
+    let with_siblings = request.verb == "restart" && !request.query.iter().any(|(name, _)| name == "only");
+    let mut restarted: HashSet<String> = HashSet::new();
+    for (endpoint, path) in request.who.locate(&client)? {
+        if successors(Some(path.as_str()), |path| parent(path)).any(|path| restarted.contains(path)) {
+            continue;
+        }
+        let child: Shown = client.get(endpoint, &format!("/v1/show/{}", encode(&path)))?;
+        let goes_along = if with_siblings { child.goes_along } else { Vec::new() };
+        let stays_up = if request.verb == "stop" { child.stays_up } else { Vec::new() };
+        restarted.extend(goes_along.iter().cloned());
+        if args.json {
+            let plan = serde_json::json!(Step::Plan { path, goes_along, stays_up });
+            wait::print(&format!("{plan}\n"));
+            continue;
+        }
+        let mut text = format!("would {} {path}\n", request.verb);
+        for row in child.rows.iter().filter(|row| row.path != path || row.state != State::Up) {
+            text += &format!("  now: {}\n", describe(row));
+        }
+        if !goes_along.is_empty() {
+            text += &format!("  would also restart: {}\n", goes_along.join(", "));
+        }
+        if !stays_up.is_empty() {
+            text += &format!("  would not stop its dependents: {}\n", stays_up.join(", "));
+        }
+        wait::print(&Style::here().text(&text));
+    }
+    Ok(Code::Done)
 }
 
 fn all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, Failure> {
@@ -145,7 +184,7 @@ fn unapplied(forecasts: &Result<Vec<Forecast>, Problem>, path: &str) -> Option<S
     let tree = path.split('/').next().unwrap_or(path);
     let forecasts = match forecasts {
         Err(problem) if problem.code == Code::Config.number() => {
-            return Some("the tree file has errors by now: woodward apply --dry-run".to_owned());
+            return Some("the tree file now has errors; list them with woodward apply --dry-run".to_owned());
         }
         forecasts => forecasts.as_ref().ok()?,
     };
@@ -164,7 +203,7 @@ fn unapplied(forecasts: &Result<Vec<Forecast>, Problem>, path: &str) -> Option<S
         more => format!(" and {more} more"),
     };
     let whose = format!("{}{}{more}", first.path, key.unwrap_or_default());
-    Some(format!("the tree file says something else by now for {whose}: woodward apply"))
+    Some(format!("the tree file has unapplied changes for {whose}; run woodward apply"))
 }
 
 /// Turns steps into lines. One line per child: it is begun when something starts or stops, and ended, if no other child
@@ -198,8 +237,8 @@ impl ProgressPrinter {
                 let names =
                     |paths: &[String]| paths.iter().map(|path| leaf(path)).collect::<Vec<_>>().join(", ");
                 match (goes_along.is_empty(), stays_up.is_empty()) {
-                    (false, _) => format!("restarts with {path}: {}\n", names(goes_along)),
-                    (_, false) => format!("stays up, although after {path}: {}\n", names(stays_up)),
+                    (false, _) => format!("restarting {path} also restarts: {}\n", names(goes_along)),
+                    (_, false) => format!("dependents of {path} that are not stopped: {}\n", names(stays_up)),
                     (true, true) => String::new(),
                 }
             }
@@ -221,8 +260,8 @@ impl ProgressPrinter {
     /// The failure to report, if it came to that: with the code and the hint of the first one.
     pub(super) fn end(self) -> Result<(), Failure> {
         if self.outcomes.is_empty() {
-            let error = format!("cannot tell how {} ended: the daemon went away", self.verb);
-            return Err(Failure::new(Code::TryAgain, error).hint("woodward status"));
+            let error = format!("cannot get the result of {}: lost the connection to the daemon", self.verb);
+            return Err(Failure::new(Code::TryAgain, error).hint("check the result with woodward status"));
         }
         let failed = self.outcomes.into_iter().flatten().map(Failure::from);
         failed
@@ -310,7 +349,7 @@ impl ProgressPrinter {
     /// The last line: how it is now.
     fn summary(&self, path: &str, row: Option<&Row>, problem: Option<&Problem>, now: u64) -> String {
         if !self.wait && problem.is_none() {
-            return format!("{path}: {} asked for, not waited for\n", self.verb);
+            return format!("{path}: {} requested; not waiting for the result\n", self.verb);
         }
         let Some(row) = row else { return format!("{path} is gone\n") };
         let zone = clock::zone(now);
@@ -321,17 +360,17 @@ impl ProgressPrinter {
             },
             State::Done => "is done".to_owned(),
             State::Stopped if self.verb == "stop" && problem.is_none() => {
-                format!("is stopped, until woodward start {path}")
+                format!("is stopped; start it again with woodward start {path}")
             }
             State::Stopped => "is stopped".to_owned(),
-            State::Waiting => "waits".to_owned(),
+            State::Waiting => "is waiting".to_owned(),
             State::Starting => "is starting".to_owned(),
             State::Stopping => "is stopping".to_owned(),
             State::Parked => "is parked".to_owned(),
             State::Backoff => match row.next.as_deref().and_then(format::from_rfc3339) {
                 Some(next) => {
                     let left = std::time::Duration::from_millis(next.saturating_sub(now));
-                    format!("is backing off, again in {}", about(left))
+                    format!("is backing off; next attempt in {}", about(left))
                 }
                 None => "is backing off".to_owned(),
             },

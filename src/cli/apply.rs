@@ -43,7 +43,7 @@ pub struct Args {
     /// Undo the apply if a service fails to start or the timeout expires
     #[arg(long, conflicts_with_all = ["undo", "no_wait"])]
     rollback: bool,
-    /// Stop this tree and take it out of its daemon
+    /// Stop this tree and remove it from its daemon
     #[arg(long, value_name = "TREE", conflicts_with_all = ["file", "vars", "undo", "rollback"])]
     remove: Option<String>,
     /// Show what would change, and change nothing
@@ -52,6 +52,9 @@ pub struct Args {
     /// Set a variable of the tree
     #[arg(long = "var", value_name = "NAME=VALUE", value_parser = variable)]
     vars: Vec<(String, String)>,
+    /// The reason, shown in the event log
+    #[arg(short, long = "message", value_name = "TEXT")]
+    message: Option<String>,
     /// Do not wait for services to stop and start
     #[arg(long)]
     no_wait: bool,
@@ -156,8 +159,8 @@ pub(super) fn follow(
         // A failure in one daemon does not keep the others from being asked.
         let ended = match streamed {
             Ok(()) if printer.is_none() && !uri.contains("dry_run=true") => {
-                let error = "cannot tell how apply ended: the daemon went away";
-                Err(Failure::new(Code::TryAgain, error).hint("woodward status"))
+                let error = "cannot get the result of apply: lost the connection to the daemon";
+                Err(Failure::new(Code::TryAgain, error).hint("check the result with woodward status"))
             }
             Ok(()) => printer.map_or(Ok(()), ProgressPrinter::end),
             Err(problem) => Err(problem.into()),
@@ -181,8 +184,8 @@ fn remarks(client: &Client, endpoint: &Endpoint, tree: &str, forecast: Option<&F
     let named: Vec<String> = down.iter().take(MAX_NAMED).map(|row| describe(row)).collect();
     let summary = match down.len() {
         0 => format!("{tree} is up\n"),
-        1..=MAX_NAMED => format!("{tree} runs, but {}\n", named.join("; ")),
-        all => format!("{tree} runs, but {}; {} more are not up\n", named.join("; "), all - MAX_NAMED),
+        1..=MAX_NAMED => format!("{tree} is running, but {}\n", named.join("; ")),
+        all => format!("{tree} is running, but {}; {} more are not up\n", named.join("; "), all - MAX_NAMED),
     };
     pending.chain([summary]).collect()
 }
@@ -265,6 +268,9 @@ fn to_undo<'c>(client: &Client, args: &Args, all: Vec<&'c Endpoint>) -> Result<V
 /// The question.
 fn uri(args: &Args, dry_run: bool) -> String {
     let mut uri = format!("/v1/apply?dry_run={dry_run}&no_wait={}", args.no_wait);
+    if let Some(text) = &args.message {
+        uri.push_str(&format!("&text={}", encode(text)));
+    }
     if args.undo {
         uri.push_str("&undo=true");
     }
@@ -304,7 +310,7 @@ fn groups(forecast: &Forecast) -> String {
 
 /// `memory_max  "1G" -> "2G"`; long ones one below the other.
 fn otherwise(value: &ChangedValue) -> String {
-    let text = |text: &Option<String>| text.clone().unwrap_or_else(|| "nothing".to_owned());
+    let text = |text: &Option<String>| text.clone().unwrap_or_else(|| "(not set)".to_owned());
     let (from, to) = (text(&value.from), text(&value.to));
     match value.key.len() + from.chars().count() + to.chars().count() < WIDTH - 10 {
         true => format!("    {}  {from} -> {to}\n", value.key),
@@ -312,9 +318,9 @@ fn otherwise(value: &ChangedValue) -> String {
     }
 }
 
-/// `command (acs.toml:12)`, `goes along with acs/naming`.
+/// `command (acs.toml:12)`, `restarts with acs/naming`.
 fn reason(path: &PathForecast) -> String {
-    let mut reasons: Vec<String> = path.with.iter().map(|with| format!("goes along with {with}")).collect();
+    let mut reasons: Vec<String> = path.with.iter().map(|with| format!("restarts with {with}")).collect();
     for changed in &path.changed {
         let place = changed.place.as_ref().map(|place| format!(" ({place})")).unwrap_or_default();
         let then = match (path.what, changed.change.effect) {
@@ -325,7 +331,7 @@ fn reason(path: &PathForecast) -> String {
         reasons.push(format!("{}{place}{then}", changed.change.key));
     }
     if path.in_turn {
-        reasons.push("one after the other, the rest goes on".to_owned());
+        reasons.push("one at a time, while the others keep running".to_owned());
     }
     reasons.join(", ")
 }
@@ -360,7 +366,7 @@ mod tests {
             from: from.map(str::to_owned),
             to: Some(to.to_owned()),
         };
-        assert_eq!(otherwise(&value("nice", None, "5")), "    nice  nothing -> 5\n");
+        assert_eq!(otherwise(&value("nice", None, "5")), "    nice  (not set) -> 5\n");
         let long = "x".repeat(60);
         assert_eq!(
             otherwise(&value("command", Some("[\"a\"]"), &long)),
@@ -384,7 +390,7 @@ mod tests {
   acs/held  command (acs.toml:12) at the next start: not restarted now
 restart 2
   acs/naming  command (acs.toml:12)
-  acs/cdb  goes along with acs/naming
+  acs/cdb  restarts with acs/naming
 start 1
   acs/new
 stop 0

@@ -39,37 +39,37 @@ const NEW_FACTS: usize = 100;
 /// A daemon that is away longer does not come back (ms).
 const MAX_DAEMON_ABSENCE: u64 = 30_000;
 
-/// Does harm to a live tree by a seed, and looks what comes of it
+/// Inject faults into a running tree and verify recovery
 #[derive(clap::Args)]
 #[command(after_help = "Faults: kill, kill-one, kill-all, hang, slow-start, exec-failure, flood.")]
 pub struct Args {
     /// The tree, or a subtree of it
     tree: String,
-    /// The same seed gives the same faults
+    /// Random seed; the same seed gives the same faults
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u64,
-    /// How long
+    /// How long to inject faults
     #[arg(long = "for", value_name = "TIME", default_value = "10m", value_parser = quantities::duration)]
     time: Duration,
-    /// Only there: a child or subtree (repeatable)
+    /// Inject faults only into this child or subtree [repeatable]
     #[arg(long, value_name = "PATH")]
     on: Vec<String>,
-    /// So many faults: 6/m, 1/s, 100/h
+    /// Fault rate, such as 6/m, 1/s or 100/h
     #[arg(long, value_name = "N/TIME", default_value = "6/m", value_parser = rate)]
     rate: Duration,
-    /// Only these faults, by name
+    /// Inject only these kinds of fault
     #[arg(long, value_name = "KIND,KIND", value_delimiter = ',', value_parser = kind)]
     faults: Vec<Kind>,
     /// Kill the daemon too
     #[arg(long)]
     daemon: bool,
-    /// Longest that a recovery may take
+    /// Timeout for each recovery
     #[arg(long, value_name = "TIME", default_value = "2m", value_parser = quantities::duration)]
     patience: Duration,
-    /// Print the schedule and do nothing
+    /// Print the schedule without injecting faults
     #[arg(long)]
     dry_run: bool,
-    /// One object at the end
+    /// Print the result as one JSON object
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -78,16 +78,16 @@ pub struct Args {
 
 /// The mean time between two faults.
 fn rate(text: &str) -> Result<Duration, String> {
-    let (count, unit) = text.split_once('/').ok_or("not like 6/m")?;
+    let (count, unit) = text.split_once('/').ok_or("expected a rate such as 6/m")?;
     let seconds = match unit {
         "s" => 1.0,
         "m" | "min" => 60.0,
         "h" => 3600.0,
-        _ => return Err("not a number per s, m or h".to_owned()),
+        _ => return Err("expected a number per s, m or h".to_owned()),
     };
-    let count: f64 = count.parse().map_err(|_| "not a number per s, m or h".to_owned())?;
+    let count: f64 = count.parse().map_err(|_| "expected a number per s, m or h".to_owned())?;
     if !(count > 0.0 && count / seconds <= 100.0) {
-        return Err("more than none, and at most 100/s".to_owned());
+        return Err("the rate must be above 0 and at most 100/s".to_owned());
     }
     Duration::try_from_secs_f64(seconds / count).map_err(|error| error.to_string())
 }
@@ -108,7 +108,7 @@ fn chaos(args: &Args) -> Result<Code, Failure> {
     for path in &args.on {
         let (_, path) = client.locate(path)?;
         if !is_within(&path, &tree) {
-            return Err(Failure::usage(format!("cannot do harm to {path}: it is not in {tree}")));
+            return Err(Failure::usage(format!("cannot inject faults into {path}: it is not in {tree}")));
         }
         on.push(path);
     }
@@ -130,8 +130,8 @@ fn chaos(args: &Args) -> Result<Code, Failure> {
         return Ok(Code::Done);
     }
     if planned.is_empty() {
-        let why = "no child is up whose limit leaves a restart, or the time is too short";
-        return Err(Failure::new(Code::Failed, format!("cannot do harm to {tree}: {why}")));
+        let why = "no running service has a restart left within its limit, or --for is too short";
+        return Err(Failure::new(Code::Failed, format!("cannot inject faults into {tree}: {why}")));
     }
     // Whether it is allowed is better said before the first one.
     let _: Option<Vec<Members>> = client.get(endpoint, "/v1/chaos")?;
@@ -249,7 +249,7 @@ impl Run<'_> {
             Err(problem) if matches!(problem.code, 69 | 75) => {
                 let since = *self.away.get_or_insert(clock::now().0);
                 if clock::now().0 - since > MAX_DAEMON_ABSENCE {
-                    self.watch.breaks(format!("the daemon does not come back: {}", problem.error));
+                    self.watch.breaks(format!("the daemon did not restart: {}", problem.error));
                 }
                 Ok(false)
             }
@@ -322,15 +322,15 @@ impl Run<'_> {
     fn not_now(&self, planned: &Planned) -> Option<String> {
         if planned.kind == Kind::Daemon {
             let dying = self.cases.iter().any(|case| case.planned.kind == Kind::Daemon);
-            return dying.then(|| "the daemon has hardly come back".to_owned());
+            return dying.then(|| "the daemon has only just restarted".to_owned());
         }
         let branch = self.branch(&planned.path);
         let touches = |other: &str| is_within(other, &branch) || is_within(&branch, other);
         if let Some(case) = self.cases.iter().find(|case| touches(&case.branch)) {
             let kind = case.planned.kind != Kind::Daemon;
             return Some(match kind {
-                true => format!("fault {} is not over", case.planned.n),
-                false => "the daemon has hardly come back".to_owned(),
+                true => format!("still recovering from fault {}", case.planned.n),
+                false => "the daemon has only just restarted".to_owned(),
             });
         }
         let down = self.wanted.iter().filter(|path| is_within(path, &branch));
@@ -341,7 +341,7 @@ impl Run<'_> {
         let above = parent(&planned.path).and_then(|above| self.row(above)?.limit);
         let limit = own.limit.or(above)?;
         let left = limit.intensity.saturating_sub(limit.used) as usize;
-        (schedule::cost(planned.kind) > left).then(|| "its limit leaves no restart".to_owned())
+        (schedule::cost(planned.kind) > left).then(|| "a restart would exceed its restart limit".to_owned())
     }
 
     /// Cases whose branch is up again, or was not in time.
@@ -354,7 +354,7 @@ impl Run<'_> {
             } else if age > self.patience + case.planned.time {
                 let missing: Vec<&str> = self.missing(&case.branch);
                 let what = match missing.as_slice() {
-                    [] => format!("{} was not started again", case.planned.path),
+                    [] => format!("{} was not restarted", case.planned.path),
                     some => format!("{} did not come up again", some.join(", ")),
                 };
                 let what = format!(
@@ -410,7 +410,7 @@ impl Run<'_> {
                 changed.iter().filter(|(path, _)| !affected(path)).map(|(path, _)| path.clone()).collect();
             for path in lost {
                 if self.why(&path)?.is_some_and(|why| !began_with_an_exit(&why)) {
-                    self.watch.breaks(format!("{path} did not survive its daemon (fault {n})"));
+                    self.watch.breaks(format!("{path} did not survive the daemon restart (fault {n})"));
                 }
             }
         } else {

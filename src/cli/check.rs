@@ -3,69 +3,117 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use serde_json::{Value, json};
+
 use super::contain;
+use super::run::installed;
 use crate::daemon::capacity;
-use crate::daemon::trees::splits;
+use crate::daemon::trees::{splits, unread};
 use crate::diagnostic::{Diagnostic, Severity, encoding};
 use crate::input::{self, limits};
 use crate::plan::{Plan, failing, together};
 use crate::record::format;
 use crate::report::{self, Code, Failure};
+use crate::secrets::hide;
 use crate::settings;
 use crate::tree::{self, Options};
 
-/// Read tree files and report every error in them
+/// Check tree files for errors
 #[derive(clap::Args)]
 pub struct Args {
-    /// Tree files
-    #[arg(required = true, value_name = "FILE")]
+    /// Tree files [default: all files in the `trees` directory]
+    #[arg(value_name = "FILE")]
     files: Vec<PathBuf>,
-    /// Warnings count as errors: exit 78
+    /// Treat warnings as errors (exit code 78)
     #[arg(long)]
     strict: bool,
-    /// The tree is to run as an init: PID 1, or run --init
+    /// Check the tree for use as PID 1 or with `run --init`
     #[arg(long)]
     init: bool,
-    /// Give a variable of the tree a value
+    /// Set a variable of the tree
     #[arg(long = "var", value_name = "NAME=VALUE", value_parser = variable)]
     vars: Vec<(String, String)>,
+    /// Print the result as one JSON object
+    #[arg(long)]
+    json: bool,
 }
 
-/// Does it.
+/// Runs the command.
 pub fn run(args: Args) -> ExitCode {
+    report::end(check_all(args))
+}
+
+fn check_all(args: Args) -> Result<Code, Failure> {
     let mut options = Options { vars: args.vars, strict: true, ..Options::of_this_process() };
     options.init |= args.init;
-    let mut worst = Code::Done;
-    let mut plans = Vec::new();
-    for file in &args.files {
-        let (text, code, plan) = check(file, &options, args.strict);
-        report::print(&text);
-        plans.extend(plan);
-        if code != Code::Done {
-            worst = code;
+    let uses_defaults = args.files.is_empty();
+    let files = if uses_defaults { default_files()? } else { args.files };
+    let mut ok = true;
+    let (mut plans, mut results) = (Vec::new(), Vec::new());
+    for file in &files {
+        let checked = check(file, &options, args.strict);
+        if !args.json {
+            report::print(&checked.text);
+        }
+        ok &= checked.ok;
+        plans.extend(checked.plan);
+        results.push(checked.json);
+    }
+    let shared = across_files(&plans, uses_defaults);
+    ok &= shared.iter().all(|(severity, _)| *severity != Severity::Error && !args.strict);
+    if args.json {
+        let shared: Vec<Value> = shared.iter().map(|(severity, text)| unplaced(*severity, text)).collect();
+        report::print(&format!("{}\n", json!({"ok": ok, "files": results, "diagnostics": shared})));
+    } else {
+        for (severity, text) in &shared {
+            report::print(&format!("{}: {text}\n", severity_name(*severity)));
         }
     }
-    // A site is looked at only for those who ask much of it.
-    if plans.iter().any(|plan| plan.failover.as_ref().is_some_and(|failover| failover.strict)) {
-        let settings = settings::load(&[]).map(|loaded| loaded.settings).unwrap_or_default();
-        for split in plans.iter().flat_map(|plan| splits(plan, &settings)) {
-            report::print(&format!("warning: {split}\n"));
-            worst = if args.strict { Code::Config } else { worst };
-        }
-    }
-    if let Some(warning) = capacity::exceeded(&plans) {
-        report::print(&format!("{warning}\n"));
-        worst = if args.strict { Code::Config } else { worst };
-    }
-    for wrong in together::contradictions(&plans) {
-        report::print(&format!("error: {wrong}\n"));
-        worst = Code::Config;
-    }
-    worst.into()
+    Ok(if ok { Code::Done } else { Code::Config })
 }
 
-/// What is printed about one file, and the exit code it deserves.
-fn check(file: &Path, options: &Options, strict: bool) -> (String, Code, Option<Plan>) {
+/// Returns the files that `woodward run` uses when it is given none.
+fn default_files() -> Result<Vec<PathBuf>, Failure> {
+    let trees = settings::load(&[]).map_err(unread)?.settings.trees;
+    installed(&trees).map_err(|failure| match failure.code {
+        Code::Usage => {
+            Failure::usage(format!("cannot check: no tree file given, and none in {}", trees.display()))
+                .hint("name a tree file: woodward check FILE")
+        }
+        _ => failure,
+    })
+}
+
+/// Returns the problems that involve the host or several trees. `run_together` trees must have distinct ids.
+fn across_files(plans: &[Plan], run_together: bool) -> Vec<(Severity, String)> {
+    let mut found = Vec::new();
+    // The settings are read only if a tree needs them.
+    if plans.iter().any(|plan| plan.failover.as_ref().is_some_and(|failover| failover.strict)) {
+        let settings = settings::load(&[]).map(|loaded| loaded.settings).unwrap_or_default();
+        let all = plans.iter().flat_map(|plan| splits(plan, &settings));
+        found.extend(all.map(|split| (Severity::Warning, split)));
+    }
+    if let Some(warning) = capacity::exceeded(plans) {
+        found.push((Severity::Warning, warning.trim_start_matches("warning: ").to_owned()));
+    }
+    for (n, plan) in plans.iter().enumerate().filter(|_| run_together) {
+        if plans[..n].iter().any(|other| other.tree.id == plan.tree.id) {
+            found.push((Severity::Error, format!("two trees are called {}", plan.tree.id)));
+        }
+    }
+    found.extend(together::contradictions(plans).iter().map(|wrong| (Severity::Error, wrong.to_string())));
+    found
+}
+
+/// The result for one file, in both output formats.
+struct Checked {
+    text: String,
+    json: Value,
+    ok: bool,
+    plan: Option<Plan>,
+}
+
+fn check(file: &Path, options: &Options, strict: bool) -> Checked {
     let (plan, diagnostics) = match tree::load(file, options) {
         Ok((plan, warnings)) => (Some(plan), warnings),
         Err(errors) => (None, errors),
@@ -74,18 +122,53 @@ fn check(file: &Path, options: &Options, strict: bool) -> (String, Code, Option<
     let missing = plan.as_ref().map(contain::missing_images).unwrap_or_default();
     text.extend(missing.iter().map(|missing| format!("warning: {missing}\n")));
     let summary = summary(&diagnostics);
+    let note = plan.as_ref().and_then(|plan| remark(plan, file));
     match &plan {
         Some(plan) => {
             let services = count(plan.workers.len(), "service");
             let summary =
                 if diagnostics.is_empty() { "no errors".to_owned() } else { format!("no errors, {summary}") };
             text += &format!("{}: {services}, {summary}\n", file.display());
-            text += &remark(plan, file).unwrap_or_default();
+            text += note.as_deref().unwrap_or_default();
         }
         None => text += &format!("{summary}; nothing was changed\n"),
     }
-    let bad = plan.is_none() || (strict && !(diagnostics.is_empty() && missing.is_empty()));
-    (text, if bad { Code::Config } else { Code::Done }, plan)
+    let ok = plan.is_some() && (!strict || diagnostics.is_empty() && missing.is_empty());
+    let missing = missing.iter().map(|missing| unplaced(Severity::Warning, missing));
+    let json = json!({
+        "file": file.display().to_string(),
+        "ok": ok,
+        "tree": plan.as_ref().map(|plan| plan.tree.id.to_string()),
+        "services": plan.as_ref().map(|plan| plan.workers.len()),
+        "diagnostics": diagnostics.iter().map(diagnostic_json).chain(missing).collect::<Vec<_>>(),
+        "note": note.as_deref().map(|note| note.trim_start_matches("note: ").trim_end()),
+    });
+    Checked { text, json, ok, plan }
+}
+
+fn severity_name(severity: Severity) -> &'static str {
+    if severity == Severity::Error { "error" } else { "warning" }
+}
+
+/// The source excerpt is left out, because it may contain a secret.
+fn diagnostic_json(diagnostic: &Diagnostic) -> Value {
+    let place = diagnostic.place.as_ref();
+    json!({
+        "severity": severity_name(diagnostic.severity),
+        "message": hide(&[], &diagnostic.message),
+        "file": place.map(|place| &place.file),
+        "line": place.map(|place| place.line),
+        "column": place.map(|place| place.column),
+        "hint": diagnostic.hint.as_deref().map(|hint| hide(&[], hint)),
+        "allowed": diagnostic.allowed,
+    })
+}
+
+/// Returns the JSON form of a problem that has no position in a file.
+fn unplaced(severity: Severity, text: &str) -> Value {
+    let (message, hint) = text.split_once("\nhint: ").map_or((text, None), |(text, hint)| (text, Some(hint)));
+    let (message, hint) = (message.to_owned(), hint.map(str::to_owned));
+    diagnostic_json(&Diagnostic { severity, message, place: None, excerpt: None, hint, allowed: None })
 }
 
 /// Services that do not depend on each other, and one could end all: that is the rule, and seldom wanted.
@@ -97,7 +180,7 @@ fn remark(plan: &Plan, file: &Path) -> Option<String> {
         Some((above.clone(), paths.clone(), worst.tree_ended?))
     };
     let (above, paths, after) = accounts.iter().take(MAX_ACCOUNTS).find_map(ends).filter(|_| services > 1)?;
-    let whom = if paths.len() > 1 { format!("one service of {above}") } else { paths[0].clone() };
+    let whom = if paths.len() > 1 { format!("any service of {above}") } else { paths[0].clone() };
     let after = format::about(after);
     let text = input::peek(file, limits::FILE_SIZE.max)
         .and_then(|bytes| encoding::decode(&bytes).ok())
@@ -105,13 +188,13 @@ fn remark(plan: &Plan, file: &Path) -> Option<String> {
     let heads = |line: &str| line.split('#').next().is_some_and(|head| head.trim() == "[defaults]");
     let has_defaults = text.lines().any(heads);
     let place = if has_defaults {
-        "this below [defaults]:\n"
+        "this line below [defaults]:\n"
     } else {
         "these lines above the first [[child]]:\n[defaults]\n"
     };
     Some(format!(
-        "remark: {whom} that keeps crashing ends the whole tree after {after}: {} gives up\n\
-         hint: to keep the others running, write {place}limit = {{ exhausted = \"park\", retry_after = \"1m\" }}\n",
+        "note: if {whom} keeps crashing, {} gives up after {after} and the whole tree stops\n\
+         hint: to keep the other services running, add {place}limit = {{ exhausted = \"park\", retry_after = \"1m\" }}\n",
         plan.tree.id
     ))
 }
@@ -133,19 +216,28 @@ fn count(n: usize, what: &str) -> String {
 
 /// `NAME=VALUE` of `--var`.
 pub fn variable(text: &str) -> Result<(String, String), String> {
-    let (name, value) = text.split_once('=').ok_or("a variable is given as NAME=VALUE")?;
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     Ok((name.to_owned(), value.to_owned()))
 }
 
 /// Reads a tree for a verb that needs a plan; what is wrong goes to standard output, as `check` prints it.
 pub fn reading(file: &Path, options: &Options) -> Result<(tree::Reading, Plan), Failure> {
+    reading_for(file, options, false)
+}
+
+/// Like [`reading`]. With `json`, errors go to standard error, so that standard output has only JSON.
+pub fn reading_for(file: &Path, options: &Options, json: bool) -> Result<(tree::Reading, Plan), Failure> {
     let mut reading = tree::read(file, options);
     match reading.plan.take() {
         Some(plan) => Ok((reading, plan)),
         None => {
-            report::print(
-                &reading.diagnostics.iter().map(|diagnostic| format!("{diagnostic}\n")).collect::<String>(),
-            );
+            for diagnostic in &reading.diagnostics {
+                if json {
+                    report::say(diagnostic);
+                } else {
+                    report::print(&format!("{diagnostic}\n"));
+                }
+            }
             let message = format!("cannot read {}: {}", file.display(), summary(&reading.diagnostics));
             Err(Failure::new(Code::Config, message))
         }

@@ -99,7 +99,7 @@ fn follow(pid: Pid, places: &Places, log: &Path, before: u64) -> Result<Code, Fa
             Err(code) => return over(code, log, before),
         }
     };
-    let runs = format!("woodward runs in the background, pid {pid}; it writes to {}\n", log.display());
+    let runs = format!("woodward is running in the background, pid {pid}; its log is {}\n", log.display());
     match found.failure() {
         None => {
             report::print(&format!("everything is up; {runs}"));
@@ -130,12 +130,14 @@ fn over(code: i32, log: &Path, before: u64) -> Result<Code, Failure> {
             && let Err(error) =
                 File::options().append(true).open(log).and_then(|mut log| log.write_all(b"\n"))
         {
-            let message = format!("cannot write {}: {error}; what woodward said is lost", log.display());
-            Failure::new(Code::Failed, message).hint("make room there, or woodward run without -d").report();
+            let message = format!("cannot write {}: {error}; woodward's output was lost", log.display());
+            Failure::new(Code::Failed, message)
+                .hint("free some disk space, or use woodward run without -d")
+                .report();
         }
         std::process::exit(code);
     }
-    report::print("everything is done, and woodward has ended\n");
+    report::print("everything is done, and woodward has exited\n");
     Ok(Code::Done)
 }
 

@@ -7,12 +7,12 @@ use super::act::{ChildRequest, RequestArgs, act};
 use super::selection::Selection;
 use crate::diagnostic::quantities;
 
-/// Suspends restarts, until `release` or for a time
+/// Suspend automatic restarts until `release`
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
     who: Selection,
-    /// End by itself after this time, e.g. 2h
+    /// Release automatically after this time, such as 2h
     #[arg(long = "for", value_name = "TIME", value_parser = quantities::duration)]
     time: Option<Duration>,
     #[command(flatten)]

@@ -2,11 +2,12 @@
 //! every key of one child and the line it comes from.
 
 mod draw;
+mod json;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use super::check::{reading, variable};
+use super::check::{reading_for, variable};
 use super::style::{Style, WIDTH, blanks, width, wrap};
 use super::svg;
 use crate::control::resolve;
@@ -14,24 +15,27 @@ use crate::report::{self, Code, Failure};
 use crate::secrets::hide_value;
 use crate::tree::{Options, Reading, WrittenKey};
 
-/// Print the resulting tree and what each crash drags along
+/// Show a tree's start order and what each crash restarts
 #[derive(clap::Args)]
 pub struct Args {
     /// Tree file
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Every key of this child, and the line it comes from
+    /// Show every key of this child and the line that sets it
     #[arg(value_name = "PATH")]
     path: Option<String>,
-    /// Every variable with its value and origin
+    /// Show every variable with its value and origin
     #[arg(long, conflicts_with = "path")]
     vars: bool,
-    /// The same as a picture, in SVG
+    /// Draw the plan as an SVG image
     #[arg(long, conflicts_with_all = ["path", "vars"])]
     svg: bool,
-    /// Give a variable of the tree a value; `host` too
+    /// Set a variable of the tree, including `host`
     #[arg(long = "var", value_name = "NAME=VALUE", value_parser = variable)]
     set: Vec<(String, String)>,
+    /// Print the result as one JSON object
+    #[arg(long, conflicts_with = "svg")]
+    json: bool,
 }
 
 /// Does it.
@@ -41,7 +45,16 @@ pub fn run(args: Args) -> ExitCode {
 
 fn show(args: Args) -> Result<Code, Failure> {
     let options = Options { vars: args.set, ..Options::of_this_process() };
-    let (reading, plan) = reading(&args.file, &options)?;
+    let (reading, plan) = reading_for(&args.file, &options, args.json)?;
+    if args.json {
+        let value = match &args.path {
+            Some(asked) => json::keys(&reading, find(&reading, asked)?),
+            None if args.vars => json::variables(&reading),
+            None => json::tree(&plan),
+        };
+        report::print(&format!("{value}\n"));
+        return Ok(Code::Done);
+    }
     let style = Style::here();
     let text = match args.path {
         Some(asked) => child(&reading, &asked)?,
@@ -56,25 +69,28 @@ fn show(args: Args) -> Result<Code, Failure> {
     Ok(Code::Done)
 }
 
-/// Every key of one child.
-fn child(reading: &Reading, asked: &str) -> Result<String, Failure> {
+/// Returns the full path of the child that `asked` names.
+fn find<'r>(reading: &'r Reading, asked: &str) -> Result<&'r str, Failure> {
     let mut paths: Vec<&str> = reading.said.iter().map(|written| written.path.as_str()).collect();
     paths.dedup();
     let found = resolve::candidates(asked, paths.iter().copied());
-    let path = match found[..] {
-        [path] => path,
+    match found[..] {
+        [path] => Ok(path),
         [] => {
             let failure = Failure::usage(format!("cannot show {asked}: the tree has no such path"));
             let near = resolve::nearest(asked, paths.iter().copied());
-            return Err(near
-                .map(|near| failure.clone().hint(format!("did you mean {near}?")))
-                .unwrap_or(failure));
+            Err(near.map(|near| failure.clone().hint(format!("did you mean {near}?"))).unwrap_or(failure))
         }
         _ => {
-            let message = format!("cannot show {asked}: it may be {}", found.join(", "));
-            return Err(Failure::usage(message).hint("write more of the path"));
+            let message = format!("cannot show {asked}: it matches {}", found.join(", "));
+            Err(Failure::usage(message).hint("use a longer path"))
         }
-    };
+    }
+}
+
+/// Every key of one child.
+fn child(reading: &Reading, asked: &str) -> Result<String, Failure> {
+    let path = find(reading, asked)?;
     let all: Vec<&WrittenKey> = reading.said.iter().filter(|written| written.path == path).collect();
     let origin =
         |written: &WrittenKey| written.place.as_ref().map(|place| format!("{}:{}", place.file, place.line));

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use super::act::{ChildRequest, RequestArgs, act};
 use super::selection::Selection;
 
-/// Turns restarts on again, and starts what ended meanwhile
+/// Resume automatic restarts and start services that exited while held
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]

@@ -7,6 +7,7 @@ use std::io::BufRead;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use serde_json::json;
 use woodward_engine::trace::{self, Replay};
 use woodward_engine::view::State;
 use woodward_engine::{Effect, Engine, Event, Gen, PathId, Time};
@@ -18,25 +19,28 @@ use crate::record::fact::{Extras, FactContext, FactLine};
 use crate::record::format;
 use crate::report::{self, Code, Failure};
 
-/// Step through the history of a real run, or a trace of the engine
+/// Step through the history of a tree, or an engine trace
 ///
-/// Of a history each fact, and whose state it changed. Of a trace each event:
-/// what the engine was told, what it asked for and told, and whose state
-/// changed. A failing property test of the engine prints such a file.
+/// For a history, each step shows an event and the states that it changed. For
+/// a trace, each step shows an input to the engine, its effects and the states
+/// that it changed. A failing property test of the engine prints such a trace.
 #[derive(clap::Args)]
 pub struct Args {
     /// The id of a tree, its history directory, or a trace file
     #[arg(value_name = "ID|DIR|FILE")]
     file: PathBuf,
-    /// Of a history only this child or subtree
+    /// Show only this child or subtree of a history
     #[arg(value_name = "PATH")]
     path: Option<String>,
     /// Wait for Enter before each step
     #[arg(long)]
     step: bool,
-    /// Where `run --state` put the history
+    /// The directory that was given to `run --state`
     #[arg(long, value_name = "DIR")]
     state: Option<PathBuf>,
+    /// Print one JSON object per step
+    #[arg(long)]
+    json: bool,
 }
 
 /// Does it.
@@ -50,24 +54,33 @@ fn replay(args: &Args) -> Result<Code, Failure> {
         facts.retain(|fact| format::is_within(&fact.path, args.path.as_deref().unwrap_or_default()));
         let mut story = Story::new(clock::zone);
         for fact in &facts {
-            report::print(&style.text(&story.step(fact, facts.len())));
+            if args.json {
+                report::print(&format!("{}\n", json!(fact)));
+            } else {
+                report::print(&style.text(&story.step(fact, facts.len())));
+            }
             if args.step && !asked_for_more() {
                 break;
             }
         }
-        report::print(&style.text(&story.end()));
+        if !args.json {
+            report::print(&style.text(&story.end()));
+        }
         return Ok(Code::Done);
     }
     let replay = read(&args.file)?;
     let mut debugger = Debugger::default();
     let all = replay.events.len();
     for (at, event) in replay.events {
-        report::print(&style.text(&debugger.step(at, event, all)));
+        let (text, json) = debugger.step(at, event, all);
+        report::print(&if args.json { format!("{json}\n") } else { style.text(&text) });
         if args.step && !asked_for_more() {
             break;
         }
     }
-    report::print(&style.text(&debugger.end()));
+    if !args.json {
+        report::print(&style.text(&debugger.end()));
+    }
     Ok(Code::Done)
 }
 
@@ -83,7 +96,9 @@ fn read(file: &Path) -> Result<Replay, Failure> {
         _ => cannot(error.to_string()),
     })?;
     let at = |error: trace::ReplayError| cannot(format!("line {}: {}", error.line, error.problem));
-    text.parse().map_err(at).map_err(|failure: Failure| failure.hint("`woodward simulate` reads tree files"))
+    text.parse()
+        .map_err(at)
+        .map_err(|failure: Failure| failure.hint("for a tree file, use woodward simulate"))
 }
 
 /// An engine that is told the events of a trace, and its state before the last one.
@@ -95,8 +110,8 @@ struct Debugger {
 }
 
 impl Debugger {
-    /// One event and what follows from it.
-    fn step(&mut self, at: Time, event: Event, all: usize) -> String {
+    /// One event and what follows from it, as text and as JSON.
+    fn step(&mut self, at: Time, event: Event, all: usize) -> (String, serde_json::Value) {
         self.steps += 1;
         let whom = generation(&event).map(|generation| match self.engine.path_of(generation) {
             Some(path) => format!("  ({})", self.engine.path(path)),
@@ -106,19 +121,22 @@ impl Debugger {
         let mut effects = Vec::new();
         self.engine.handle(at, event, &mut effects);
         let mut text = format!("{}/{all}  at {} ms  {told}{}\n", self.steps, at.0, whom.unwrap_or_default());
+        let effects: Vec<String> = effects.iter().map(|effect| self.effect(at, effect)).collect();
         for effect in &effects {
-            let _ = writeln!(text, "    {}", self.effect(at, effect));
+            let _ = writeln!(text, "    {effect}");
         }
+        let mut changes = Vec::new();
         let states = self.now();
         let paths: std::collections::BTreeSet<&String> = self.states.keys().chain(states.keys()).collect();
         for path in paths {
             let (before, after) = (self.states.get(path), states.get(path));
             if before != after {
                 let _ = writeln!(text, "    {path}: {} -> {}", state(before), state(after));
+                changes.push(json!({"path": path, "from": state_json(before), "to": state_json(after)}));
             }
         }
         self.states = states;
-        text
+        (text, json!({"step": self.steps, "at": at.0, "input": told, "effects": effects, "changes": changes}))
     }
 
     fn end(&self) -> String {
@@ -154,14 +172,19 @@ impl Debugger {
             Effect::Fact(fact) => {
                 let scene = FactContext { at: at.0, now: at, path: &path };
                 let line = FactLine::of(fact, &scene, &Extras::default());
-                format!("fact {}: {}", line.path, line.text)
+                format!("event {}: {}", line.path, line.text)
             }
         }
     }
 }
 
+fn state_json(found: Option<&(State, Gen)>) -> Option<serde_json::Value> {
+    let (state, generation) = found?;
+    Some(json!({"state": format!("{state:?}").to_lowercase(), "generation": generation.0}))
+}
+
 fn state(found: Option<&(State, Gen)>) -> String {
-    let Some((state, generation)) = found else { return "not there".to_owned() };
+    let Some((state, generation)) = found else { return "absent".to_owned() };
     let word = format!("{state:?}").to_lowercase();
     if generation.0 == 0 { word } else { format!("{word} as {}", generation.0) }
 }

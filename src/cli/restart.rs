@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use super::act::{ChildRequest, RequestArgs, act};
+use super::act::{ChildRequest, RequestArgs, act, preview};
 use super::selection::Selection;
 
 /// Restart services; does not count toward the restart limit
@@ -13,6 +13,9 @@ pub struct Args {
     /// Do not restart the siblings that a crash would restart
     #[arg(long)]
     only: bool,
+    /// Show what would be restarted, and change nothing
+    #[arg(long)]
+    dry_run: bool,
     #[command(flatten)]
     request: RequestArgs,
 }
@@ -20,5 +23,6 @@ pub struct Args {
 /// Restarts them.
 pub fn run(args: Args) -> ExitCode {
     let query = if args.only { vec![("only".to_owned(), "true".to_owned())] } else { Vec::new() };
-    act(&args.request, &ChildRequest { verb: "restart", who: &args.who, query })
+    let request = ChildRequest { verb: "restart", who: &args.who, query };
+    if args.dry_run { preview(&args.request, &request) } else { act(&args.request, &request) }
 }

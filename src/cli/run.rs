@@ -21,11 +21,11 @@ use crate::os;
 use crate::report::{Code, Failure, end, say};
 use crate::settings::{self, Flag, Settings};
 
-/// Runs the trees of these files: the daemon, in the foreground.
+/// Start trees and supervise their services
 #[cfg_attr(feature = "full", derive(clap::Args))]
 #[cfg_attr(
     feature = "full",
-    command(after_help = "woodward settings: all that --set takes, and what holds.")
+    command(after_help = "Run `woodward settings` to list the keys for --set and their values.")
 )]
 pub struct Args {
     #[cfg_attr(feature = "full", command(flatten))]
@@ -39,7 +39,7 @@ pub struct Args {
     /// Change a setting, such as format=json
     #[cfg_attr(feature = "full", arg(long, value_name = "KEY=VALUE", value_parser = variable))]
     pub(super) set: Vec<Flag>,
-    /// Go into the background; return when everything is up, or say why not
+    /// Run in the background; return when everything is up or has failed
     #[cfg(feature = "full")]
     #[arg(short, long)]
     pub(super) detach: bool,
@@ -54,8 +54,8 @@ pub struct Args {
 /// Does it.
 pub fn run(args: Args) -> ExitCode {
     if args.command.is_stray() {
-        let message = "cannot read the command line: an option for a command, and no -- COMMAND";
-        return Failure::usage(message).hint("woodward run --help").report();
+        let message = "cannot read the command line: one of the options requires -- COMMAND";
+        return Failure::usage(message).hint("see woodward run --help").report();
     }
     if args.command.is_given() {
         return command::run(args.command);
@@ -90,7 +90,7 @@ fn prepare(mut args: Args) -> Result<(woodward_keeper::Config, Places), Failure>
     let host = Host::here(&settings);
     let places = host.places(&id, args.socket.as_deref(), args.state.as_deref()).map_err(|e| {
         let failure = Failure::new(Code::NotPermitted, format!("cannot run {id}: {e}"));
-        if init { failure.hint("a container needs a place to write: --tmpfs /run") } else { failure }
+        if init { failure.hint("give the container a writable directory with --tmpfs /run") } else { failure }
     })?;
     if init
         && !host.runtime.iter().take(1).any(|first| places.socket.starts_with(first))
@@ -130,9 +130,8 @@ fn first_id(trees: &mut Trees, settings: &Settings) -> Result<String, Failure> {
                 .hint("woodward run FILE --at PATH"));
         }
         if !at.split('/').all(is_id) {
-            return Err(
-                Failure::usage(format!("cannot run {at:?} alone: it is no path")).hint("woodward plan FILE")
-            );
+            return Err(Failure::usage(format!("cannot run {at:?} alone: it is not a valid path"))
+                .hint("list the subtrees with woodward plan FILE"));
         }
         return Ok(at.replace('/', "+"));
     }
@@ -182,7 +181,7 @@ pub(super) fn installed(trees: &Path) -> Result<Vec<PathBuf>, Failure> {
         false => Ok(files),
         true => {
             let message = format!("cannot run: no tree file given, and none in {}", trees.display());
-            Err(Failure::usage(message).hint("woodward run FILE"))
+            Err(Failure::usage(message).hint("name a tree file: woodward run FILE"))
         }
     }
 }
@@ -191,8 +190,9 @@ pub(super) fn installed(trees: &Path) -> Result<Vec<PathBuf>, Failure> {
 pub(super) fn is_no_copy(state: &Path, what: &str) -> Result<(), Failure> {
     let Some(pid) = os::original_of(state) else { return Ok(()) };
     let at = state.display();
-    let message = format!("cannot {what}: {at} is a copy of what another woodward works with, pid {pid}");
-    Err(Failure::new(Code::TryAgain, message).hint(format!("rm -r {at} (the history is not in it)")))
+    let message = format!("cannot {what}: {at} is a copy of the run state of another woodward, pid {pid}");
+    Err(Failure::new(Code::TryAgain, message)
+        .hint(format!("remove the copy with rm -r {at} (it does not contain the history)")))
 }
 
 /// Nobody answers on `socket`. The daemon will bind it; a second one is better told before it is anybody's keeper.
@@ -203,7 +203,8 @@ fn alone_on(socket: &Path) -> Result<(), Failure> {
         Err(BindError::Running { pid, .. }) if is_soon_orphan(pid) => Ok(()),
         Err(BindError::Running { socket, pid }) => {
             let error = BindError::Running { socket, pid: keeper_of(pid) };
-            Err(Failure::new(Code::TryAgain, error.to_string()).hint("woodward status, or another --socket"))
+            Err(Failure::new(Code::TryAgain, error.to_string())
+                .hint("inspect it with woodward status, or choose another --socket"))
         }
         Err(error) => Err(Failure::new(Code::NotPermitted, error.to_string())),
     }
@@ -243,7 +244,8 @@ fn is_orphan(pid: i32) -> bool {
 /// The command line of the daemon.
 fn daemon(args: &Args, places: &Places, notified: bool) -> Result<Vec<CString>, Failure> {
     let failed = |why: String| Failure::new(Code::Failed, format!("cannot run: {why}"));
-    let program = std::env::current_exe().map_err(|e| failed(format!("this program is not found: {e}")))?;
+    let program =
+        std::env::current_exe().map_err(|e| failed(format!("cannot find the woodward executable: {e}")))?;
     let mut line: Vec<OsString> = vec![program.into(), "daemon".into()];
     for (option, path) in [
         ("--socket", Some(&places.socket)),

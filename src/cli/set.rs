@@ -10,29 +10,29 @@ use crate::control::client::encode;
 use crate::daemon::trees::variable;
 use crate::report::{self, Code, Failure};
 
-/// Changes what a service may use while it runs
+/// Change the resource limits of a running service
 ///
-/// memory_max, memory_high, cpu_weight, cpu_quota, tasks_max, io_weight, with
-/// values as in a tree file. Nobody restarts. It holds until it is taken back
-/// or woodward is stopped, for later daemons and applies too; --save writes it
-/// beside the tree file.
+/// The keys are memory_max, memory_high, cpu_weight, cpu_quota, tasks_max and
+/// io_weight, with values as in a tree file. The service is not restarted. The
+/// change survives daemon restarts and applies, and lasts until it is reset or
+/// woodward is stopped. Use --save to make it permanent.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Service: its path or any unique end of it
+    /// The service's path, or a unique suffix of it
     path: String,
-    /// Such as memory_max=2G; without a value: what the tree file says
+    /// A limit, such as memory_max=2G; KEY= restores the tree file's value
     #[arg(required = true, value_name = "KEY=VALUE", value_parser = variable)]
     values: Vec<(String, String)>,
-    /// Keep it for the next run, in NAME.d/99-set.toml beside the tree file
+    /// Also save the change in NAME.d/99-set.toml next to the tree file
     #[arg(long)]
     save: bool,
-    /// Say what would change, and do nothing
+    /// Show what would change, and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Why, for those who see it
+    /// The reason, shown in the event log
     #[arg(short, long = "message", value_name = "TEXT")]
     message: Option<String>,
-    /// What follows, then what happens, one object a line
+    /// Print the forecast, events and outcome as JSON lines
     #[arg(long)]
     json: bool,
     #[command(flatten)]

@@ -13,8 +13,8 @@ use super::run::keeper_of;
 use super::style::Style;
 use super::target::{Target, misread};
 use super::wait::{self, Timeout, Wait};
-use crate::control::client::{Client, Endpoint};
-use crate::control::message::Step;
+use crate::control::client::{Client, Endpoint, encode};
+use crate::control::message::{Problem, Step};
 use crate::control::resolve::listed;
 use crate::os::clock;
 use crate::report::{self, Code, Failure};
@@ -25,26 +25,49 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// A keeper whose daemon has ended on purpose ends at once, too.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Stops everything in order and ends woodward itself
+/// Stop all services in order, then stop woodward itself
 ///
-/// If it runs as a unit of systemd, that unit is stopped, too, and stays so until
-/// somebody starts it or the host boots. `woodward stop PATH` stops children and
-/// leaves woodward running, `woodward run` starts it again.
+/// If woodward runs as a systemd unit, the unit is stopped too, until it is
+/// started again or the host reboots. To stop services and leave woodward
+/// running, use `woodward stop PATH`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Whose woodward, by the name of a tree [default: the only one there is]
+    /// Shut down the woodward that runs this tree [default: the only one]
     #[arg(value_name = "TREE")]
     trees: Vec<String>,
-    /// Every woodward there is
+    /// Shut down every running woodward
     #[arg(long, conflicts_with = "trees")]
     all: bool,
-    /// Do not wait until it has ended
+    /// The reason, shown in the event log (not recorded on a cluster node)
+    #[arg(short, long = "message", value_name = "TEXT")]
+    message: Option<String>,
+    /// Return as soon as the shutdown has begun
     #[arg(long)]
     no_wait: bool,
+    /// Print progress as JSON lines, with the outcome last
+    #[arg(long)]
+    json: bool,
     #[command(flatten)]
     timeout: Timeout,
     #[command(flatten)]
     target: Target,
+}
+
+/// How one shutdown is requested and reported.
+#[derive(Default)]
+struct Request<'a> {
+    message: Option<&'a str>,
+    no_wait: bool,
+    json: bool,
+}
+
+impl Request<'_> {
+    /// Prints a line of the text output; JSON output has none.
+    fn print(&self, text: &str) {
+        if !self.json {
+            wait::print(text);
+        }
+    }
 }
 
 /// Ends them, one after the other.
@@ -60,10 +83,20 @@ fn shut_down(args: &Args) -> Result<(), Failure> {
         Err(failure) if failure.code == Code::NoDaemon && stops_unit.is_some() => return Ok(()),
         client => client?,
     };
+    let request = Request { message: args.message.as_deref(), no_wait: args.no_wait, json: args.json };
     let mut outcome = Ok(());
     for endpoint in meant(args, &client, stops_unit.as_ref())? {
         // One that refuses keeps no other from its end.
-        outcome = outcome.and(end_watched(&client, endpoint, args.no_wait, Some(&wait)));
+        let ended = end_watched(&client, endpoint, &request, Some(&wait));
+        for tree in endpoint.daemon.trees.iter().filter(|_| args.json) {
+            let problem = ended.as_ref().err().map(|failure| Problem {
+                hint: failure.hint.clone(),
+                ..Problem::new(failure.code.number(), failure.message.clone())
+            });
+            let step = Step::Outcome { path: tree.clone(), row: None, problem, lines: Vec::new() };
+            wait::print(&format!("{}\n", serde_json::json!(step)));
+        }
+        outcome = outcome.and(ended);
     }
     // Of all that there are it has not reached these.
     let missed = client.silent().filter(|_| args.all && stops_unit.is_none());
@@ -99,8 +132,9 @@ fn meant<'c>(
     let trees: Vec<&String> = all.iter().flat_map(|endpoint| &endpoint.daemon.trees).collect();
     if args.trees.is_empty() {
         let silent = silent.map_or(String::new(), |silent| format!("\n{}", silent.error));
-        let message = format!("cannot tell which woodward is meant:{}{silent}", listed(&trees));
-        return Err(Failure::usage(message).hint("woodward shutdown TREE, or --all"));
+        let message =
+            format!("cannot choose a woodward to shut down; several are running:{}{silent}", listed(&trees));
+        return Err(Failure::usage(message).hint("run woodward shutdown TREE, or add --all"));
     }
     let mut found: Vec<&Endpoint> = Vec::new();
     for asked in &args.trees {
@@ -112,10 +146,10 @@ fn meant<'c>(
                 // It may well be a tree of that one.
                 return Err(Failure::from(silent.clone()));
             }
-            let failure = Failure::usage(format!("cannot shut {asked} down: no such tree runs here"));
+            let failure = Failure::usage(format!("cannot shut down {asked}: no such tree is running"));
             return Err(failure.hint(match client.locate(asked) {
-                Ok((_, path)) => format!("woodward stop {path} stops a part of a tree"),
-                Err(_) => "woodward status".to_owned(),
+                Ok((_, path)) => format!("to stop part of a tree, run woodward stop {path}"),
+                Err(_) => "list the running trees with woodward status".to_owned(),
             }));
         };
         if !found.iter().any(|other| other.socket == endpoint.socket) {
@@ -127,22 +161,24 @@ fn meant<'c>(
 
 /// Ends one, and waits for it unless `no_wait`.
 pub(super) fn end(client: &Client, endpoint: &Endpoint, no_wait: bool) -> Result<(), Failure> {
-    end_watched(client, endpoint, no_wait, None)
+    end_watched(client, endpoint, &Request { no_wait, ..Request::default() }, None)
 }
 
 /// Like [`end`], and tells `wait` what the shutdown is waiting for.
 fn end_watched(
     client: &Client,
     endpoint: &Endpoint,
-    no_wait: bool,
+    request: &Request<'_>,
     wait: Option<&Wait>,
 ) -> Result<(), Failure> {
+    let no_wait = request.no_wait;
     let trees = endpoint.daemon.trees.join(", ");
     let daemon = i32::try_from(endpoint.daemon.pid).unwrap_or(0);
     let (keeper, unit) = (keeper_of(daemon), unit_of(daemon));
     let started = clock::started(keeper);
     let mut printer = ProgressPrinter::new("shutdown", &trees, true, Style::here());
-    let question = vec![(endpoint, "/v1/shutdown".to_owned())];
+    let query = request.message.map(|text| format!("?text={}", encode(text))).unwrap_or_default();
+    let question = vec![(endpoint, format!("/v1/shutdown{query}"))];
     let mut begun = false;
     wait.inspect(|wait| wait.for_paths(&endpoint.socket, Vec::new()));
     let told = client.stream(&Method::POST, question, |text| {
@@ -150,13 +186,13 @@ fn end_watched(
         let step: Step = serde_json::from_str(text).map_err(|error| misread(&error))?;
         if no_wait {
             // It has begun; the rest is not waited for.
-            return Err(crate::control::message::Problem::new(0, ""));
+            return Err(Problem::new(0, ""));
         }
-        wait::print(&printer.step(&step, clock::wall()));
+        wait::print(&if request.json { format!("{text}\n") } else { printer.step(&step, clock::wall()) });
         Ok(())
     });
     if no_wait && begun {
-        report::print(&format!("{trees}: shutdown asked for, not waited for\n"));
+        request.print(&format!("{trees}: shutdown requested; not waiting for the result\n"));
         return Ok(());
     }
     wait::print(&printer.close());
@@ -175,16 +211,16 @@ fn end_watched(
         systemctl(unit.words(&["stop"])).map_err(|why| {
             Failure::new(Code::Failed, format!("cannot stop {unit}: {why}")).hint(unit.command("stop"))
         })?;
-        report::print(&format!("{unit}: stopped; {} starts it again\n", unit.command("start")));
+        request.print(&format!("{unit}: stopped; start it again with {}\n", unit.command("start")));
         return Ok(());
     }
     while is_there(keeper, started) {
         Client::pause(RETRY_DELAY);
     }
-    report::print(&format!("{trees}: ended, woodward too\n"));
+    request.print(&format!("{trees}: stopped; woodward has exited\n"));
     let Some((unit, restarts)) = unit else { return Ok(()) };
     wait.inspect(|wait| wait.for_text(format!("systemd to stop {unit}")));
-    follow(&unit, restarts)
+    follow(&unit, restarts, request)
 }
 
 /// Whether woodward ends now: after the death of its daemon alone it goes on.
@@ -206,7 +242,7 @@ fn unit_of(daemon: i32) -> Option<(Unit, u64)> {
 }
 
 /// Returns when systemd has done with it, too.
-fn follow(unit: &Unit, restarts: u64) -> Result<(), Failure> {
+fn follow(unit: &Unit, restarts: u64, request: &Request<'_>) -> Result<(), Failure> {
     let mut state = State::default();
     while let Ok(answer) = systemctl(unit.question()) {
         state = State::parse(&answer);
@@ -218,14 +254,14 @@ fn follow(unit: &Unit, restarts: u64) -> Result<(), Failure> {
     if state.is_restarted(restarts) {
         // A daemon of the first release has not told systemd.
         systemctl(unit.words(&["stop"])).map_err(|why| {
-            let message = format!("cannot shut down for good: systemd has started {unit} again: {why}");
+            let message = format!("cannot stop {unit}, which systemd has restarted: {why}");
             Failure::new(Code::Failed, message).hint(unit.command("stop"))
         })?;
     } else if !state.is_down() {
         // Somebody else has started it since.
         return Ok(());
     }
-    report::print(&format!("{unit}: stopped; {} starts it again\n", unit.command("start")));
+    request.print(&format!("{unit}: stopped; start it again with {}\n", unit.command("start")));
     Ok(())
 }
 

@@ -5,14 +5,15 @@ use std::process::ExitCode;
 use super::act::{ChildRequest, RequestArgs, act};
 use super::selection::Selection;
 use crate::diagnostic::quantities;
+use crate::report::Failure;
 
-/// Sends a signal to the main process of a service
+/// Send a signal to the main process of a service
 #[derive(clap::Args)]
 pub struct Args {
-    /// Service: its path or any unique end of it
+    /// The service's path, or a unique suffix of it
     path: String,
-    /// Its name, e.g. SIGUSR1; USR1 will do
-    #[arg(value_name = "SIGNAL", value_parser = signal)]
+    /// Signal name, such as SIGUSR1 or USR1
+    #[arg(value_name = "SIGNAL")]
     signal: String,
     #[command(flatten)]
     request: RequestArgs,
@@ -25,6 +26,16 @@ fn signal(text: &str) -> Result<String, String> {
 
 /// Sends it.
 pub fn run(args: Args) -> ExitCode {
-    let query = vec![("signal".to_owned(), args.signal)];
+    let name = match (signal(&args.signal), signal(&args.path)) {
+        (Ok(name), _) => name,
+        // The order of kill(1).
+        (Err(_), Ok(_)) => {
+            let message = format!("cannot send a signal: \"{}\" is not a signal name", args.signal);
+            let hint = format!("put the service first: woodward signal {} {}", args.signal, args.path);
+            return Failure::usage(message).hint(hint).report();
+        }
+        (Err(why), Err(_)) => return Failure::usage(format!("cannot signal {}: {why}", args.path)).report(),
+    };
+    let query = vec![("signal".to_owned(), name)];
     act(&args.request, &ChildRequest { verb: "signal", who: &Selection::of(vec![args.path]), query })
 }

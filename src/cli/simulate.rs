@@ -8,12 +8,14 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use serde_json::json;
 use woodward_engine::Time;
 use woodward_engine::effect::TreeEnd;
 use woodward_engine::view::State;
 
-use super::check::{reading, variable};
+use super::check::{reading_for, variable};
 use super::style::{Style, WIDTH, blanks, width, wrap};
+use crate::control::message::Step;
 use crate::control::resolve;
 use crate::plan::Plan;
 use crate::record::fact::FactLine;
@@ -24,32 +26,35 @@ use crate::tree::Options;
 use fault::{Fault, Reason};
 use world::World;
 
-/// Show what would happen, on a virtual clock
+/// Simulate faults in a tree file without running anything
 ///
-/// Every start succeeds and every stop is obeyed, but for the faults. Without
-/// any fault: a start and a stop.
+/// The simulation uses a virtual clock. Every start and stop succeeds unless a
+/// fault prevents it. With no fault, the tree is started and then stopped.
 ///
 /// A fault is PATH[=REASON][*TIMES][@TIME].
 ///
 /// REASON: crash (exit 1; the default), normal (exit 0), kill, exit:N,
 /// signal:NAME, fails_to_start, hangs_in_start, hangs_in_stop.
 ///
-/// TIMES: a number, or `always`. A crash comes again 0.1 s after the child is
-/// up again; the others with its next starts or stops.
+/// TIMES: a number, or `always`. A crash is repeated 0.1 s after the service is
+/// up again. Start and stop faults apply to its next starts or stops.
 ///
-/// TIME: on the clock of the simulation, as 90s (0s: with the first start);
-/// else 10 s after the tree has come to rest.
+/// TIME: a time on the virtual clock, such as 90s; 0s affects the first start.
+/// The default is 10 s after the tree has settled.
 #[derive(clap::Args)]
 pub struct Args {
     /// Tree file
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// What goes wrong; may be given several times
+    /// A fault to simulate [repeatable]
     #[arg(long = "fault", value_name = "PATH[=REASON]")]
     faults: Vec<Fault>,
-    /// Give a variable of the tree a value
+    /// Set a variable of the tree
     #[arg(long = "var", value_name = "NAME=VALUE", value_parser = variable)]
     vars: Vec<(String, String)>,
+    /// Print the events as JSON lines, with the outcome last
+    #[arg(long)]
+    json: bool,
 }
 
 /// Does it.
@@ -59,10 +64,11 @@ pub fn run(args: Args) -> ExitCode {
 
 fn simulate(args: Args) -> Result<Code, Failure> {
     let options = Options { vars: args.vars, ..Options::of_this_process() };
-    let (_, plan) = reading(&args.file, &options)?;
+    let (_, plan) = reading_for(&args.file, &options, args.json)?;
     let faults =
         args.faults.into_iter().map(|fault| resolved(&plan, fault)).collect::<Result<Vec<_>, _>>()?;
-    report::print(&Style::here().text(&story(&plan, faults)));
+    let text = story(&plan, faults, args.json);
+    report::print(&if args.json { text } else { Style::here().text(&text) });
     Ok(Code::Done)
 }
 
@@ -72,20 +78,21 @@ fn resolved(plan: &Plan, fault: Fault) -> Result<Fault, Failure> {
     match resolve::candidates(&fault.path, paths())[..] {
         [path] => Ok(Fault { path: path.to_owned(), ..fault }),
         [] => {
-            let failure = Failure::usage(format!("cannot simulate {}: no service of the tree", fault.path));
+            let failure =
+                Failure::usage(format!("cannot simulate {}: the tree has no such service", fault.path));
             let near = resolve::nearest(&fault.path, paths());
             Err(near.map(|near| failure.clone().hint(format!("did you mean {near}?"))).unwrap_or(failure))
         }
         ref found => {
-            Err(Failure::usage(format!("cannot simulate {}: it may be {}", fault.path, found.join(", ")))
-                .hint("write more of the path"))
+            Err(Failure::usage(format!("cannot simulate {}: it matches {}", fault.path, found.join(", ")))
+                .hint("use a longer path"))
         }
     }
 }
 
 /// Everything that is printed.
-fn story(plan: &Plan, faults: Vec<Fault>) -> String {
-    let mut telling = Telling { plan, text: String::new(), lines: 0 };
+fn story(plan: &Plan, faults: Vec<Fault>, json: bool) -> String {
+    let mut telling = Telling { plan, json, text: String::new(), lines: 0 };
     let mut world = World::new(plan);
     let stops = faults.is_empty() || faults.iter().any(|fault| fault.reason == Reason::HangsInStop);
     let mut rests = true;
@@ -116,7 +123,7 @@ fn story(plan: &Plan, faults: Vec<Fault>) -> String {
         }
         world.now = world.now.max(at);
         if !world.fault(&fault) {
-            telling.line(world.now, &fault.path, "is not running: nothing to go wrong");
+            telling.line(world.now, &fault.path, "is not running; the fault is skipped");
         }
         telling.facts(&mut world);
     }
@@ -138,6 +145,7 @@ const PAUSE: Duration = Duration::from_secs(10);
 
 struct Telling<'p> {
     plan: &'p Plan,
+    json: bool,
     text: String,
     lines: usize,
 }
@@ -148,15 +156,24 @@ const MAX_LINES: usize = 400;
 impl Telling<'_> {
     fn facts(&mut self, world: &mut World<'_>) {
         for fact in std::mem::take(&mut world.facts).iter().filter(|fact| matters(fact)) {
-            self.line(Time(fact.at), &fact.path, &fact.text);
+            if self.json {
+                let _ = writeln!(self.text, "{}", json!(Step::Fact(fact.clone())));
+            } else {
+                self.line(Time(fact.at), &fact.path, &fact.text);
+            }
         }
     }
 
     /// One line: time, name, what.
     fn line(&mut self, at: Time, path: &str, what: &str) {
+        if self.json {
+            let _ =
+                writeln!(self.text, "{}", json!({"what": "note", "at": at.0, "path": path, "text": what}));
+            return;
+        }
         self.lines += 1;
         if self.lines == MAX_LINES {
-            self.text += "            and so on\n";
+            self.text += "            (further events omitted)\n";
         }
         if self.lines >= MAX_LINES {
             return;
@@ -194,15 +211,32 @@ impl Telling<'_> {
     fn end(&mut self, world: &World<'_>, rests: bool, stopped: bool) {
         let (up, others) = world.children();
         let all = up + others.len();
+        if self.json {
+            let ended = world.ended.as_ref().map(|ended| match ended {
+                TreeEnd::Stopped => "stopped",
+                TreeEnd::Shutdown => "shutdown",
+                TreeEnd::GaveUp => "gave_up",
+                TreeEnd::Failover => "failover",
+                TreeEnd::Reboot => "reboot",
+                TreeEnd::Essential(_) => "essential",
+            });
+            let state = |state: &State| format!("{state:?}").to_lowercase();
+            let not_up: Vec<_> =
+                others.iter().map(|(path, is)| json!({"path": path, "state": state(is)})).collect();
+            let outcome =
+                json!({"what": "outcome", "ended": ended, "settled": rests, "up": up, "not_up": not_up});
+            let _ = writeln!(self.text, "{outcome}");
+            return;
+        }
         let text = match world.ended {
             Some(TreeEnd::Stopped) if stopped => return,
             Some(TreeEnd::Stopped) => "the tree has stopped".to_owned(),
             Some(TreeEnd::Shutdown) => "the tree has shut itself down".to_owned(),
             Some(TreeEnd::GaveUp) => "the tree gave up; nothing is left running".to_owned(),
-            Some(TreeEnd::Failover) => "the tree gave up; another node would have it".to_owned(),
-            Some(TreeEnd::Reboot) => "the tree gave up; the machine would be rebooted".to_owned(),
-            Some(TreeEnd::Essential(_)) => "the essential child ended; nothing is left running".to_owned(),
-            None if !rests => format!("{up} of {all} up; it would go on like this and never rest"),
+            Some(TreeEnd::Failover) => "the tree gave up; it would fail over to another node".to_owned(),
+            Some(TreeEnd::Reboot) => "the tree gave up; woodward run would exit with 1, and generated systemd units would reboot the host".to_owned(),
+            Some(TreeEnd::Essential(_)) => "the essential service exited; nothing is left running".to_owned(),
+            None if !rests => format!("{up} of {all} up; the tree never settles"),
             None => format!("{up} of {all} up"),
         };
         let mut text = format!("now  {text}");
@@ -223,7 +257,7 @@ fn matters(fact: &FactLine) -> bool {
 
 fn word(state: State) -> &'static str {
     match state {
-        State::Waiting => "waits",
+        State::Waiting => "is waiting",
         State::Starting => "is starting",
         State::Up => "is up",
         State::Backoff => "is backing off",

@@ -21,7 +21,7 @@ pub struct Args {
 fn pair(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((format!("arg.{name}"), value.to_owned())),
-        _ => Err("not NAME=VALUE".to_owned()),
+        _ => Err("expected NAME=VALUE".to_owned()),
     }
 }
 
@@ -29,7 +29,7 @@ fn pair(text: &str) -> Result<(String, String), String> {
 pub fn run(args: Args) -> ExitCode {
     if !args.args.is_empty() && args.who.paths.len() != 1 {
         return Failure::usage("cannot start instances of several templates at once")
-            .hint("one PATH with its --arg NAME=VALUE")
+            .hint("give one PATH with its --arg NAME=VALUE options")
             .report();
     }
     act(&args.request, &ChildRequest { verb: "start", who: &args.who, query: args.args })

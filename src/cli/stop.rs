@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use super::act::{ChildRequest, RequestArgs, act};
+use super::act::{ChildRequest, RequestArgs, act, preview};
 use super::selection::Selection;
 
 /// Stop services; they stay down until `start`
@@ -10,11 +10,15 @@ use super::selection::Selection;
 pub struct Args {
     #[command(flatten)]
     who: Selection,
+    /// Show what would be stopped, and change nothing
+    #[arg(long)]
+    dry_run: bool,
     #[command(flatten)]
     request: RequestArgs,
 }
 
 /// Stops them.
 pub fn run(args: Args) -> ExitCode {
-    act(&args.request, &ChildRequest { verb: "stop", who: &args.who, query: Vec::new() })
+    let request = ChildRequest { verb: "stop", who: &args.who, query: Vec::new() };
+    if args.dry_run { preview(&args.request, &request) } else { act(&args.request, &request) }
 }

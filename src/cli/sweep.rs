@@ -11,17 +11,23 @@ use crate::diagnostic::quantities;
 use crate::os;
 use crate::report::{Code, Failure, end, print};
 
-/// Ends what is left of a run whose woodward was killed
+/// Stop the processes left behind by a woodward that was killed
 ///
-/// Not needed to run it again: `woodward run` goes on with what is there. If
-/// its file is gone, the name of the tree will do. As ExecStopPost= of a unit
-/// it does nothing after a failure ($SERVICE_RESULT), because systemd is about
-/// to start woodward again; after a stop that took too long it does.
+/// You do not need this before restarting woodward: `woodward run` takes over
+/// the running services. If the tree file no longer exists, give the tree's id.
+///
+/// As ExecStopPost= of a unit, it stops nothing after a failure
+/// ($SERVICE_RESULT), because systemd is about to restart woodward. It does
+/// clean up after a stop that timed out.
 #[derive(clap::Args)]
+#[command(
+    mut_arg("init", |arg| arg.help("Read the tree files as `run --init` does")),
+    mut_arg("at", |arg| arg.help("The subtree that was given to `run --at`"))
+)]
 pub struct Args {
     #[command(flatten)]
     trees: Trees,
-    /// Run state and history are in this directory
+    /// The directory that was given to `run --state`
     #[arg(long, value_name = "DIR")]
     state: Option<PathBuf>,
     /// Time between SIGTERM and SIGKILL
@@ -39,7 +45,7 @@ fn sweep(mut args: Args) -> Result<(), Failure> {
         if let Ok(state) = run::state_of(&mut args.trees, args.state.as_deref()) {
             os::make_room(&state);
         }
-        print("nothing is swept: woodward failed, and the next one goes on with what runs\n");
+        print("nothing was stopped: woodward failed, and will take over the services when it restarts\n");
         return Ok(());
     }
     let state = match left_of_name(&args) {
@@ -50,7 +56,7 @@ fn sweep(mut args: Args) -> Result<(), Failure> {
         0 => {}
         count => {
             let es = if count == 1 { "" } else { "es" };
-            print(&format!("{count} process{es} ended\n"));
+            print(&format!("{count} process{es} stopped\n"));
         }
     }
     Ok(())
@@ -71,7 +77,7 @@ pub(super) fn ended(state: &Path, within: Duration) -> Result<usize, Failure> {
     run::is_no_copy(state, "sweep")?;
     let swept = woodward_keeper::sweep(state, within, || os::sweep(state));
     swept.map_err(|e| cannot(e.to_string()))?.map_err(|pid| {
-        Failure::new(Code::TryAgain, cannot(format!("woodward serves it, pid {pid}")).message)
-            .hint("woodward shutdown, or SIGTERM to that process")
+        Failure::new(Code::TryAgain, cannot(format!("woodward is still running, pid {pid}")).message)
+            .hint("run woodward shutdown, or send SIGTERM to that process")
     })
 }

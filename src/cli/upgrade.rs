@@ -19,10 +19,10 @@ const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// How long the new daemon may take to answer, unless `--timeout` is given.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Replaces daemon and keeper by another file; services go on
+/// Switch to a new woodward binary without stopping services
 #[derive(clap::Args)]
 pub struct Args {
-    /// The new program [default: the one this command runs from]
+    /// The new binary [default: the binary that runs this command]
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
     #[command(flatten)]
@@ -54,7 +54,7 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
     };
     for endpoint in client.endpoints() {
         let question = format!("/v1/upgrade?file={}", encode(&file.display().to_string()));
-        wait.for_text(format!("the daemon to try {}", file.display()));
+        wait.for_text(format!("the daemon to test {}", file.display()));
         let asked = client.stream(&Method::POST, vec![(endpoint, question)], |_| Ok(()));
         let lives = || client.get::<Daemon>(endpoint, "/v1").is_ok_and(|d| d.pid == endpoint.daemon.pid);
         if let Err(problem) = asked
@@ -64,16 +64,16 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
             left_out(problem.into());
             continue;
         }
-        wait.for_text("the new daemon to answer");
+        wait.for_text("the new daemon to respond");
         let Some(daemon) = successor(&client, endpoint, args.timeout.timeout.unwrap_or(TIMEOUT)) else {
-            let why = format!("{}: the new daemon does not answer", endpoint.daemon.trees.join(", "));
-            left_out(cannot(why).hint("standard error of woodward run says why"));
+            let why = format!("{}: the new daemon is not responding", endpoint.daemon.trees.join(", "));
+            left_out(cannot(why).hint("see the standard error of woodward run"));
             continue;
         };
         let trees = daemon.trees.join(", ");
         if inode(Path::new(&format!("/proc/{}/exe", daemon.pid))).is_ok_and(|runs| runs != wanted) {
             let why = format!("{trees}: the keeper could not execute {}", file.display());
-            left_out(cannot(why).hint("standard error of woodward run says why; services are as before"));
+            left_out(cannot(why).hint("see the standard error of woodward run; the services are unaffected"));
             continue;
         }
         let (before, after) = (&endpoint.daemon.woodward, &daemon.woodward);

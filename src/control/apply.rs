@@ -64,7 +64,7 @@ pub(super) async fn apply<H: DaemonApi>(
         _ => {
             return Err(Problem::new(
                 64,
-                "cannot apply: `undo` and `remove` exclude each other, `file` and `rollback`",
+                "cannot apply: `undo` and `remove` cannot be combined with each other or with `rollback`, nor `remove` with `file`",
             ));
         }
     };

@@ -65,14 +65,15 @@ impl Wish {
             "release" => Wish::Engine("release", Verb::Release),
             "signal" => {
                 let signal = params.parsed("signal", "a signal such as SIGUSR1", |text| signal(text).ok())?;
-                let signal =
-                    signal.ok_or_else(|| Problem::new(64, "cannot signal: which signal?".to_owned()))?;
+                let signal = signal.ok_or_else(|| {
+                    Problem::new(64, "cannot signal: `signal=` is missing in the query".to_owned())
+                })?;
                 Wish::ServiceAction("signal", ServiceAction::Signal(signal))
             }
             "reload" => Wish::ServiceAction("reload", ServiceAction::Reload),
             other => {
-                return Err(Problem::new(64, format!("cannot {other}: no such verb"))
-                    .hint("start, stop, restart, hold, release, signal, reload"));
+                return Err(Problem::new(64, format!("unknown command \"{other}\""))
+                    .hint("use start, stop, restart, hold, release, signal or reload"));
             }
         })
     }
@@ -255,7 +256,7 @@ impl<H: DaemonApi> Asker<H> {
             ))) => {
                 let hint = match &error {
                     ServiceActionError::NoReload(_) => {
-                        "reload = { signal = \"SIGHUP\" } in the tree file tells woodward how to reload a service"
+                        "add reload = { signal = \"SIGHUP\" } to the service in the tree file"
                     }
                     _ => "name one of the services that woodward status lists below it",
                 };

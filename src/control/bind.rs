@@ -15,7 +15,7 @@ use crate::diagnostic::source::directory;
 #[derive(Debug, thiserror::Error)]
 pub enum BindError {
     /// A daemon answers there: exit 75.
-    #[error("cannot listen on {}: woodward runs there already, pid {pid}", .socket.display())]
+    #[error("cannot listen on {}: another woodward is already listening there, pid {pid}", .socket.display())]
     Running {
         /// Path of the socket.
         socket: PathBuf,
@@ -23,7 +23,7 @@ pub enum BindError {
         pid: i32,
     },
     /// Something else has the name.
-    #[error("cannot listen on {}: it is there and is no socket", .0.display())]
+    #[error("cannot listen on {}: it exists and is not a socket", .0.display())]
     NotASocket(PathBuf),
     /// Anything else.
     #[error("cannot listen on {}: {source}", .socket.display())]

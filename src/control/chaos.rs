@@ -33,7 +33,7 @@ pub(super) async fn inject<H: DaemonApi>(
     let (time, pick) = (number("time")?.unwrap_or(0), number("pick")?.unwrap_or(0));
     let origin = (number("seed")?.unwrap_or(0), number("n")?.unwrap_or(0));
     params.finish()?;
-    let kind = kind.ok_or_else(|| Problem::new(64, "cannot answer: `fault=` is missing").hint(names))?;
+    let kind = kind.ok_or_else(|| Problem::new(64, "invalid request: `fault=` is missing").hint(names))?;
     let path = one(&server.daemon, &asked)?;
     let fault = Fault { path, kind, time: Duration::from_millis(time), pick, origin };
     Ok(json(StatusCode::OK, &server.daemon.inject(&fault).map_err(refused)?))

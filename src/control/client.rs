@@ -63,7 +63,7 @@ impl Client {
         let runtime = Builder::new_current_thread()
             .enable_all()
             .build()
-            .map_err(|error| Problem::new(1, format!("cannot ask a daemon: {error}")))?;
+            .map_err(|error| Problem::new(1, format!("cannot query a daemon: {error}")))?;
         let Answers { endpoints, silent } = runtime.block_on(look(socket, host))?;
         Ok(Client { runtime, endpoints, silent })
     }
@@ -111,13 +111,13 @@ impl Client {
                 let problem = Problem::new(USAGE, format!("cannot find {asked}: no such path"));
                 Err(match nearest {
                     Some(path) => problem.hint(format!("did you mean {path}?")),
-                    None => problem.hint("woodward status shows all paths"),
+                    None => problem.hint("list all paths with woodward status"),
                 })
             }
             _ => {
                 let paths: Vec<String> = all.into_iter().map(|(_, path)| path).collect();
-                let error = format!("cannot tell which {asked} is meant:{}", resolve::listed(&paths));
-                Err(Problem { paths, ..Problem::new(USAGE, error).hint("write more of the path") })
+                let error = format!("{asked} is ambiguous; it matches:{}", resolve::listed(&paths));
+                Err(Problem { paths, ..Problem::new(USAGE, error).hint("use a longer path") })
             }
         }
     }
@@ -126,9 +126,9 @@ impl Client {
     pub fn locate_to_change(&self, asked: &str) -> Result<(&Endpoint, String), Problem> {
         let (endpoint, path) = self.locate(asked)?;
         match &self.silent {
-            Some(silent) if path != asked.trim_matches('/') => Err(silent
-                .clone()
-                .hint(format!("it may have a {asked}, too; if {path} is meant, write that"))),
+            Some(silent) if path != asked.trim_matches('/') => Err(silent.clone().hint(format!(
+                "that daemon may also have a {asked}; if you mean {path}, use that full path"
+            ))),
             _ => Ok((endpoint, path)),
         }
     }
@@ -307,34 +307,32 @@ impl Miss {
             Miss::Refused(problem) => problem,
             Miss::Connect(error) if error.kind() == ErrorKind::PermissionDenied => Problem::new(
                 NOT_PERMITTED,
-                format!("cannot ask the daemon at {socket}: it is another user's"),
+                format!("cannot access the daemon at {socket}: it belongs to another user"),
             )
-            .hint("ask as its user, or as root"),
+            .hint("run the command as that user or as root"),
             Miss::Connect(error) => {
                 let why = match error.kind() {
                     ErrorKind::NotFound => "no such socket".to_owned(),
-                    ErrorKind::ConnectionRefused => "nobody listens there any more".to_owned(),
+                    ErrorKind::ConnectionRefused => "no process is listening on it".to_owned(),
                     _ => error.to_string(),
                 };
                 Problem::new(NO_DAEMON, format!("cannot reach a daemon at {socket}: {why}"))
-                    .hint("woodward run FILE, or another --socket")
+                    .hint("start one with woodward run FILE, or choose another --socket")
             }
             Miss::Silent(time, pid) => {
                 let time = humantime::format_duration(time);
-                let error = format!("cannot hear from the daemon at {socket}: silent for {time}");
+                let error = format!("no response from the daemon at {socket}: silent for {time}");
                 let hint = pid.map(|pid| {
                     format!(
-                        "if it stays silent: kill -9 {pid}; its keeper starts the next one, services run on"
+                        "if it stays unresponsive, run kill -9 {pid}; the keeper starts a new daemon and services keep running"
                     )
                 });
                 Problem { hint, ..Problem::new(TRY_AGAIN, error) }
             }
-            Miss::Gone => {
-                Problem::new(TRY_AGAIN, format!("cannot hear more from the daemon at {socket}: it went away"))
-                    .hint("try again: after a crash or an upgrade the next one is there in a moment")
-            }
+            Miss::Gone => Problem::new(TRY_AGAIN, format!("lost the connection to the daemon at {socket}"))
+                .hint("try again; after a crash or an upgrade, a new daemon starts within moments"),
             Miss::Broken(why) => {
-                Problem::new(TRY_AGAIN, format!("cannot understand the daemon at {socket}: {why}"))
+                Problem::new(TRY_AGAIN, format!("invalid response from the daemon at {socket}: {why}"))
             }
         }
     }
@@ -357,7 +355,7 @@ async fn look_around(host: &Host) -> Result<Answers, Problem> {
         for other in &endpoints[at + 1..] {
             if let Some(id) = one.daemon.trees.iter().find(|id| other.daemon.trees.contains(id)) {
                 let (one, other) = (one.socket.display(), other.socket.display());
-                let error = format!("cannot tell which {id} is meant: {one} and {other} both have one");
+                let error = format!("{id} is ambiguous: both {one} and {other} have a tree with that id");
                 return Err(Problem::new(USAGE, error).hint("--socket PATH, or WOODWARD_SOCKET"));
             }
         }
@@ -373,8 +371,12 @@ async fn look_around(host: &Host) -> Result<Answers, Problem> {
     let looked: Vec<String> = host.searched().iter().map(|dir| dir.display().to_string()).collect();
     let error = format!("cannot reach a daemon: no woodward runs here (looked in {})", looked.join(", "));
     Err(Problem::new(NO_DAEMON, error).hint(match others.first() {
-        Some(socket) => format!("{} is another user's: ask as its user, or as root", socket.display()),
-        None => "woodward run FILE, or --socket PATH if its socket is elsewhere".to_owned(),
+        Some(socket) => {
+            format!("{} belongs to another user; run the command as that user or as root", socket.display())
+        }
+        None => {
+            "start one with woodward run FILE, or use --socket PATH if its socket is elsewhere".to_owned()
+        }
     }))
 }
 
@@ -512,7 +514,7 @@ async fn send(method: Method, socket: &Path, uri: &str) -> Result<Response<Incom
     let body = response.into_body().collect().await.map_err(broken)?.to_bytes();
     Err(match serde_json::from_slice(&body) {
         Ok(problem) => Miss::Refused(problem),
-        Err(_) => Miss::Broken(format!("it answered {status}")),
+        Err(_) => Miss::Broken(format!("HTTP status {status}")),
     })
 }
 
@@ -604,7 +606,10 @@ mod tests {
             };
             let (followed, ()) = tokio::join!(follow(Method::GET, &socket, "/v1/logs", &lines), serve);
             let problem = followed.unwrap_err();
-            assert!(problem.error.ends_with(": it went away") && problem.hint.is_some(), "{problem:?}");
+            assert!(
+                problem.error.starts_with("lost the connection to the daemon") && problem.hint.is_some(),
+                "{problem:?}"
+            );
             assert_eq!(problem.code, TRY_AGAIN);
         }
     }

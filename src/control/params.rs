@@ -30,7 +30,7 @@ impl Params {
     /// The value of `name`.
     pub(super) fn required(&mut self, name: &str) -> Result<String, Problem> {
         self.take(name)
-            .ok_or_else(|| Problem::new(64, format!("cannot answer: `{name}=` is missing in the query")))
+            .ok_or_else(|| Problem::new(64, format!("invalid request: `{name}=` is missing in the query")))
     }
 
     /// The value of `name`, read by `parse`; `wanted` says in an error what it should be.
@@ -43,7 +43,7 @@ impl Params {
         let Some(value) = self.take(name) else { return Ok(None) };
         match parse(&value) {
             Some(parsed) => Ok(Some(parsed)),
-            None => Err(Problem::new(64, format!("cannot read {name}={value}: not {wanted}"))),
+            None => Err(Problem::new(64, format!("cannot read {name}={value}: expected {wanted}"))),
         }
     }
 
@@ -53,7 +53,7 @@ impl Params {
         match self.0.remove(at).1.as_str() {
             "" | "1" | "true" => Ok(true),
             "0" | "false" => Ok(false),
-            other => Err(Problem::new(64, format!("cannot read {name}={other}: not true or false"))),
+            other => Err(Problem::new(64, format!("cannot read {name}={other}: expected true or false"))),
         }
     }
 
@@ -75,7 +75,7 @@ impl Params {
         match self.0.first() {
             None => Ok(()),
             Some((name, _)) => {
-                Err(Problem::new(64, format!("cannot answer: unknown `{name}=` in the query")))
+                Err(Problem::new(64, format!("invalid request: unknown `{name}=` in the query")))
             }
         }
     }

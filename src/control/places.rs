@@ -258,10 +258,10 @@ impl Host {
     fn owned(&self, dir: &Path) -> io::Result<()> {
         let meta = fs::symlink_metadata(dir)?;
         if !meta.is_dir() || meta.uid() != self.uid {
-            return Err(io::Error::new(io::ErrorKind::PermissionDenied, "it belongs to somebody else"));
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, "it belongs to another user"));
         }
         if self.named && meta.permissions().mode() & 0o022 != 0 {
-            return Err(io::Error::new(io::ErrorKind::PermissionDenied, "others may write there"));
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, "it is writable by other users"));
         }
         if !self.is_open(dir) && meta.permissions().mode() & 0o077 != 0 {
             fs::set_permissions(dir, fs::Permissions::from_mode(0o700))?;
@@ -361,7 +361,7 @@ mod tests {
         let link = dir.path().join("link");
         std::os::unix::fs::symlink(dir.path(), &link).unwrap();
         let error = host(&[&link], None).places("acs", None, None).unwrap_err();
-        assert!(error.to_string().contains("belongs to somebody else"), "{error}");
+        assert!(error.to_string().contains("belongs to another user"), "{error}");
     }
 
     #[test]
@@ -403,7 +403,7 @@ mod tests {
         assert_eq!((mode(&settings.runtime_directory), mode(&places.run)), (0o755, 0o700));
         fs::set_permissions(&settings.runtime_directory, fs::Permissions::from_mode(0o777)).unwrap();
         let error = Host::here(&settings).places("acs", None, None).unwrap_err();
-        assert!(error.to_string().contains("others may write there"), "{error}");
+        assert!(error.to_string().contains("it is writable by other users"), "{error}");
     }
 
     #[test]

@@ -201,8 +201,8 @@ async fn let_in(
         };
         let (may, peer) = aside(look_up).await;
         if !may {
-            let error = format!("cannot let {} in: this daemon belongs to another user", peer.name());
-            let hint = "ask as its user, as root, or as a member of the setting `socket_group`";
+            let error = format!("access denied for {}: this daemon belongs to another user", peer.name());
+            let hint = "run the command as that user, as root, or as a member of the group in the `socket_group` setting";
             return Problem::new(77, error).hint(hint).into_response();
         }
         request.extensions_mut().insert(ConnectInfo(peer));
@@ -211,9 +211,9 @@ async fn let_in(
     match tokio::spawn(next.run(request)).await {
         Ok(response) => response,
         Err(error) => {
-            tracing::error!(%error, "a request met a mistake in woodward itself");
-            let problem = Problem::new(1, "cannot answer: a mistake in woodward itself")
-                .hint("the daemon's standard error says where; please report it");
+            tracing::error!(%error, "internal error while handling a request");
+            let problem = Problem::new(1, "cannot handle the request: internal error in woodward")
+                .hint("please report this bug, with the daemon's standard error");
             json(StatusCode::INTERNAL_SERVER_ERROR, &problem)
         }
     }
@@ -287,8 +287,8 @@ pub(super) fn one<H: DaemonApi>(daemon: &H, asked: &str) -> Result<String, Probl
             })
         }
         _ => {
-            let error = format!("cannot tell which {asked} is meant: {}", paths.join(", "));
-            Err(Problem { paths, ..Problem::new(64, error).hint("write more of the path") })
+            let error = format!("{asked} is ambiguous; it matches: {}", paths.join(", "));
+            Err(Problem { paths, ..Problem::new(64, error).hint("use a longer path") })
         }
     }
 }
@@ -369,7 +369,7 @@ async fn why<H: DaemonApi>(
     mut params: Params,
 ) -> Result<Response, Problem> {
     let asked = params.required("path")?;
-    let zone = params.parsed("zone", "seconds east of Greenwich", |text| text.parse::<i32>().ok())?;
+    let zone = params.parsed("zone", "a UTC offset in seconds", |text| text.parse::<i32>().ok())?;
     params.finish()?;
     let path = one(&server.daemon, &asked)?;
     server.daemon.read_out(&[]).await;
@@ -377,14 +377,14 @@ async fn why<H: DaemonApi>(
 }
 
 async fn no_such_route(request: Request) -> Problem {
-    Problem::new(64, format!("cannot answer {}: no such address", request.uri().path()))
+    Problem::new(64, format!("cannot handle {}: no such endpoint", request.uri().path()))
         .hint("/v1, /v1/status, /v1/why?path=, /v1/events, /v1/logs, /v1/up, /v1/availability; POST /v1/start?path=")
 }
 
 async fn wrong_method(request: Request) -> Problem {
-    let error = format!("cannot answer {} {}: wrong method", request.method(), request.uri().path());
+    let error = format!("cannot handle {} {}: method not allowed", request.method(), request.uri().path());
     Problem::new(64, error)
-        .hint("GET asks, POST changes: start, stop, restart, hold, release, signal, reload")
+        .hint("use GET to query, and POST for start, stop, restart, hold, release, signal, reload")
 }
 
 #[cfg(test)]

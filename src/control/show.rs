@@ -135,7 +135,7 @@ impl<'a> Planned<'a> {
                 if let Some(limit) = &worker.limit {
                     let period = span(std::time::Duration::from_secs(limit.period.into()));
                     let text = format!(
-                        "{} in {period} of its own, then {}",
+                        "own limit of {} in {period}, then {}",
                         limit.intensity,
                         exhausted(limit.exhausted)
                     );
@@ -156,7 +156,7 @@ impl<'a> Planned<'a> {
                         (None, None) => continue,
                         (text, None) => text.unwrap_or_default(),
                         (text, Some((_, of_files))) => format!(
-                            "{}, set while it ran; its files say {}",
+                            "{}, set at runtime; the tree file has {}",
                             text.as_deref().unwrap_or("nothing"),
                             of_files.as_deref().unwrap_or("nothing")
                         ),

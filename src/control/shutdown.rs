@@ -10,28 +10,27 @@ use super::follow;
 use super::message::{Problem, Step};
 use super::params::Params;
 use super::server::{Peer, ServerState};
-use crate::runtime::Who;
 
 pub(super) async fn shut_down<H: DaemonApi>(
     extract::State(server): extract::State<ServerState<H>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
-    params: Params,
+    mut params: Params,
 ) -> Result<Response, Problem> {
+    let who = peer.who(&mut params);
     params.finish()?;
     if server.upgrades.is_none() {
-        let problem = Problem::new(64, "cannot shut down: woodward is a part of another program here");
-        return Err(problem.hint("that program ends it; woodward stop PATH stops children"));
+        let problem = Problem::new(64, "cannot shut down: woodward is embedded in another program");
+        return Err(problem.hint("stop that program, or stop services with woodward stop PATH"));
     }
     if let Some(own_unit) = &server.own_unit {
         own_unit.goes_down().await.map_err(|(unit, why)| {
             let message =
-                format!("systemd would start {unit} again, and refuses to stop it for this daemon: {why}");
+                format!("systemd would restart {unit}, and does not allow this daemon to stop it: {why}");
             Problem::new(77, format!("cannot shut down: {message}")).hint(unit.command("stop"))
         })?;
     }
     let mut facts = server.daemon.follow_facts();
     // A node gives its groups away before it stops anything.
-    let who = Who { by: peer.name(), text: None };
     server.daemon.end(Some(who).filter(|_| server.cluster.is_none()));
     let (sender, response) = follow::lines();
     tokio::spawn(async move {

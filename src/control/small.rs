@@ -74,8 +74,8 @@ async fn converse(handle: &Handle, mut stream: tokio::net::UnixStream, group: Op
         handle.caught_up().await;
         answer(handle, &String::from_utf8_lossy(&asked))
     } else {
-        let error = format!("cannot let uid {} in: this daemon belongs to another user", peer.uid());
-        refuse(403, Problem::new(77, error).hint("ask as its user, or as root"))
+        let error = format!("access denied for uid {}: this daemon belongs to another user", peer.uid());
+        refuse(403, Problem::new(77, error).hint("run the command as that user or as root"))
     };
     let head = format!(
         "HTTP/1.1 {status} woodward\r\ncontent-type: application/json\r\ncontent-length: {}\r\nconnection: close\r\n\r\n",
@@ -101,7 +101,7 @@ fn answer(handle: &Handle, request: &str) -> (u16, Vec<u8>) {
             (false, []) => Err(Problem::new(64, format!("cannot find {asked}: no such path"))),
             (false, _) => {
                 let listed = paths.join(", ");
-                Err(Problem::new(64, format!("cannot tell which {asked} is meant: {listed}")))
+                Err(Problem::new(64, format!("{asked} is ambiguous; it matches: {listed}")))
             }
         }
     };
@@ -131,8 +131,11 @@ fn answer(handle: &Handle, request: &str) -> (u16, Vec<u8>) {
             }
         }
         _ => {
-            let error = format!("cannot answer {method} {place}: this is the small build of woodward");
-            refuse(422, Problem::new(1, error).hint("it answers /v1, /v1/status and /v1/up"))
+            let error = format!("cannot handle {method} {place}: this is the small build of woodward");
+            refuse(
+                422,
+                Problem::new(1, error).hint("use /v1, /v1/status or /v1/up, or install the full build"),
+            )
         }
     }
 }
@@ -177,8 +180,8 @@ pub fn get(socket: &Path, address: &str) -> Result<Vec<u8>, Problem> {
         stream.read_to_end(&mut answer)?;
         io::Result::Ok(answer)
     })();
-    let answer = answer.map_err(|e| Problem::new(75, format!("cannot hear from the daemon at {at}: {e}")))?;
-    let broken = || Problem::new(75, format!("cannot understand the daemon at {at}"));
+    let answer = answer.map_err(|e| Problem::new(75, format!("no response from the daemon at {at}: {e}")))?;
+    let broken = || Problem::new(75, format!("invalid response from the daemon at {at}"));
     let end = answer.windows(4).position(|end| end == b"\r\n\r\n").ok_or_else(broken)?;
     let body = &answer[end + 4..];
     if answer.starts_with(b"HTTP/1.1 200 ") {

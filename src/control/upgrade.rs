@@ -37,7 +37,7 @@ pub(super) async fn upgrade<H: DaemonApi>(
 ) -> Result<Response, Problem> {
     let file = PathBuf::from(params.required("file")?);
     params.finish()?;
-    let gone = || Problem::new(75, "cannot upgrade: this daemon is ending");
+    let gone = || Problem::new(75, "cannot upgrade: the daemon is shutting down");
     let upgrades = server.upgrades.as_ref().ok_or_else(gone)?;
     let (answer, answered) = oneshot::channel();
     upgrades.send(Upgrade { file, answer }).map_err(|_| gone())?;

@@ -53,6 +53,6 @@ pub(super) async fn usage<H: DaemonApi>(
     };
     match tokio::task::spawn_blocking(read).await {
         Ok(found) => Ok(json(StatusCode::OK, &found)),
-        Err(error) => Err(Problem::new(1, format!("cannot read what is used: {error}"))),
+        Err(error) => Err(Problem::new(1, format!("cannot read resource usage: {error}"))),
     }
 }

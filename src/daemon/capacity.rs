@@ -22,16 +22,16 @@ fn too_many<'w>(workers: impl Iterator<Item = &'w WorkerPlan>, allowed: u64) -> 
     let (services, theirs) = workers.fold((0, 0), |(n, all), worker| (n + 1, all + descriptors(worker)));
     if services > SLOTS as u64 {
         return Some(format!(
-            "warning: cannot run {services} services at once: one woodward has {SLOTS} processes at most\n\
-             hint: share them out among trees that each have a woodward of their own"
+            "warning: cannot run {services} services at once: one woodward supports at most {SLOTS} processes\n\
+             hint: split the services into several trees and run a separate woodward for each"
         ));
     }
     let needed = theirs + services.min(BESIDE.0) + BESIDE.1;
     let enough = (needed + FOR_STARTS).next_multiple_of(1000);
     (needed + FOR_STARTS.min(allowed * 9 / 32) > allowed).then(|| {
         format!(
-            "warning: cannot run {services} services at once: woodward may have {allowed} descriptors here, and they need more\n\
-             hint: as root `ulimit -Hn {enough}` before it is run, or LimitNOFILE={enough} in its unit"
+            "warning: cannot run {services} services at once: the limit of {allowed} file descriptors is too low\n\
+             hint: run `ulimit -Hn {enough}` as root before starting woodward, or set LimitNOFILE={enough} in its unit"
         )
     })
 }

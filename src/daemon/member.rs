@@ -47,19 +47,18 @@ pub(super) async fn of(
     let wrong = |why: String| Failure::new(Code::Config, format!("cannot run {id}: {why}"));
     if let Some(at) = at {
         let why = format!("it has [failover], and a cluster places whole trees, not {at} alone");
-        return Err(wrong(why).hint("take [failover] away for this run: failover = false in a layer"));
+        return Err(wrong(why).hint("disable failover for this run with failover = false in a layer"));
     }
     if settings.etcd.0.is_empty() {
-        let why = "it has [failover], and the setting `etcd` names no member of a store".to_owned();
-        return Err(
-            wrong(why).hint("etcd = [\"http://10.0.0.1:2379\", ...] in the settings: woodward settings")
-        );
+        let why = "it has [failover], but the `etcd` setting is empty".to_owned();
+        return Err(wrong(why).hint("set etcd = [\"http://10.0.0.1:2379\", ...] in woodward.toml"));
     }
     let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
     let node: Name = name(settings, &host, plans).into();
     if node.is_empty() || node.contains('/') {
-        return Err(wrong(format!("this node has no name that can be used: \"{node}\""))
-            .hint("node = \"h1\" in the settings"));
+        return Err(
+            wrong(format!("\"{node}\" is not a valid node name")).hint("set node = \"h1\" in woodward.toml")
+        );
     }
     let beat = first.failover.as_ref().map_or(Timing::NORMAL, |failover| failover.timing).beat;
     let password_file = file(&settings.etcd_password_file);

@@ -110,7 +110,7 @@ async fn daemon(args: Args) -> ExitCode {
         Ok(os) => os,
         Err(e) => {
             let failure = Failure::new(Code::Usage, format!("cannot reach the keeper: {e}"));
-            return failure.hint("woodward run starts the daemon").report();
+            return failure.hint("start the daemon with woodward run").report();
         }
     };
     // From the moment the trees run, a failure of this daemon is not theirs.
@@ -247,13 +247,13 @@ async fn live(args: Args, os: &Os, runs: &Cell<bool>, kept: &OnceCell<Record>) -
         // How the trees ended counts, whatever else has ended by then.
         biased;
         ends = ended => {
-            let ends = ends.map_err(|_| Failure::new(Code::TryAgain, "cannot go on: the kernel failed"))?;
+            let ends = ends.map_err(|_| Failure::new(Code::TryAgain, "cannot continue: the daemon's dispatcher failed"))?;
             End::Code(code(&ends))
         }
         file = upgraded(wishes, os) => End::Replaced(file),
-        _ = obey => return Err(Failure::new(Code::TryAgain, "cannot go on: the keeper is gone")),
+        _ = obey => return Err(Failure::new(Code::TryAgain, "cannot continue: the keeper has exited")),
         () = failed(&mut joined) => {
-            return Err(Failure::new(Code::TryAgain, "cannot go on: this node's part in the cluster failed"));
+            return Err(Failure::new(Code::TryAgain, "cannot continue: this node's cluster task failed"));
         }
     };
     if let End::Code(_) = end {
@@ -364,7 +364,7 @@ fn begin(args: &Args, running: bool) -> Result<Begun, Failure> {
         None => applied,
     };
     if let Err(e) = applied.keep() {
-        let message = format!("cannot keep what was read in {}: {e}", args.run.display());
+        let message = format!("cannot save the loaded configuration in {}: {e}", args.run.display());
         if !running {
             return Err(Failure::new(Code::TryAgain, message));
         }
@@ -382,7 +382,7 @@ fn as_before(earlier: Option<Applied>, failure: Failure) -> Result<Begun, Failur
     }) else {
         return Err(failure);
     };
-    say("what runs goes on as it was applied last; woodward apply, when the file is right again");
+    say("the last applied configuration stays in effect; fix the file, then run woodward apply");
     // Without it the next daemon comes here again.
     let _ = applied.keep();
     Ok(Begun { plans, warnings: Vec::new(), applied, follows: true })
@@ -405,7 +405,7 @@ fn settings(args: &Args, follows: bool) -> Result<(Loaded, Option<String>), Fail
     };
     let last = || settings::again(&serde_json::from_slice::<Vec<Setting>>(&std::fs::read(&kept).ok()?).ok()?);
     match last().filter(|_| follows) {
-        Some(loaded) => Ok((loaded, Some(format!("settings stay as they were: {}", why.0.join("; "))))),
+        Some(loaded) => Ok((loaded, Some(format!("keeping the previous settings: {}", why.0.join("; "))))),
         None => Err(refused(why)),
     }
 }
@@ -419,8 +419,9 @@ fn group(settings: &Settings) -> Result<Option<Gid>, Failure> {
     match accounts::group(name) {
         Ok(Some(group)) => Ok(Some(Gid::from_raw(group))),
         _ => {
-            let message =
-                format!("cannot let group {name} in (setting `socket_group`): there is no such group");
+            let message = format!(
+                "cannot grant access to group {name} (setting `socket_group`): the group does not exist"
+            );
             Err(Failure::new(Code::Config, message))
         }
     }
@@ -447,8 +448,9 @@ fn report_unauthorized(record: Record) -> impl FnMut(UnauthorizedSender) + Send 
     move |UnauthorizedSender { pid, uid }| {
         count += 1;
         if count.is_power_of_two() {
-            let text =
-                format!("a message of a stranger was not obeyed: pid {pid}, user {uid} ({count} so far)");
+            let text = format!(
+                "ignored a message from an unauthorized process: pid {pid}, user {uid} ({count} so far)"
+            );
             record.fact(FactLine::note(clock::wall(), 0, "", 0, "stranger", text));
             record.keep();
         }
@@ -538,7 +540,7 @@ async fn obey(
                 let waited_for = waited_for(&handle);
                 told = !waited_for.is_empty();
                 if told {
-                    say(format_args!("waiting for {waited_for}; once more to kill"));
+                    say(format_args!("waiting for {waited_for}; send the signal again to kill"));
                 }
                 // Nobody was just being stopped, or the view does not show it yet.
                 patience.as_mut().reset(tokio::time::Instant::now() + TIMEOUT);
@@ -586,7 +588,9 @@ fn tell_of_settings(flags: &[Flag], known: &[Setting]) {
             let changed: Vec<&str> = said.iter().filter(is_other).map(|now| now.key.as_str()).collect();
             if !changed.is_empty() {
                 let changed = changed.join(", ");
-                say(format_args!("not applied from the settings: {changed}; woodward upgrade does that"));
+                say(format_args!(
+                    "changed settings are not in effect yet: {changed}; run woodward upgrade to apply them"
+                ));
             }
         }
         Err(refused) => say(format_args!("warning: {refused}")),

@@ -41,7 +41,7 @@ pub(super) async fn pass_on(handle: &Handle, signal: i32) -> bool {
         reached |= handle.pass_on(&path, signal).await;
     }
     if !reached && !matches!(signal, libc::SIGHUP | libc::SIGQUIT) && !TOLD.swap(true, Ordering::Relaxed) {
-        let text = format!("signal {signal} went to nobody: no essential service runs");
+        let text = format!("signal {signal} was not forwarded: no essential service is running");
         handle.record().fact(FactLine::note(clock::wall(), 0, "", 0, "signal", text));
         handle.record().keep();
     }

@@ -12,22 +12,22 @@ use crate::tree::{self, Options};
 /// Which trees.
 #[cfg_attr(feature = "full", derive(clap::Args))]
 pub(crate) struct Trees {
-    /// Tree files [default: all in the setting `trees`]
+    /// Tree files [default: all files in the `trees` directory]
     #[cfg_attr(feature = "full", arg(value_name = "FILE"))]
     pub(crate) files: Vec<PathBuf>,
     /// Set a variable of the trees
     #[cfg_attr(feature = "full", arg(long = "var", value_name = "NAME=VALUE", value_parser = variable))]
     pub(crate) vars: Vec<(String, String)>,
-    /// Only the subtree at this path, as a tree of its own
+    /// Run only the subtree at this path, as a separate tree
     #[cfg_attr(feature = "full", arg(long, value_name = "PATH"))]
     pub(crate) at: Option<String>,
-    /// Be an init where this is not PID 1
+    /// Act as an init process even when not running as PID 1
     #[cfg_attr(feature = "full", arg(long))]
     pub(crate) init: bool,
 }
 
 pub(crate) fn variable(text: &str) -> Result<(String, String), String> {
-    let (name, value) = text.split_once('=').ok_or("there is no `=` in it")?;
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     Ok((name.to_owned(), value.to_owned()))
 }
 
@@ -69,7 +69,7 @@ pub(crate) fn read<'t>(
     for (n, plan) in plans.iter().enumerate() {
         if plans[..n].iter().any(|other| other.tree.id == plan.tree.id) {
             let message = format!("cannot run: two trees are called {}; nothing was started", plan.tree.id);
-            return Err(config(message).hint("their ids must differ"));
+            return Err(config(message).hint("give each tree its own id"));
         }
     }
     for (n, plan) in plans.iter().enumerate() {
@@ -94,7 +94,7 @@ pub(crate) fn strict(plans: &[Plan], settings: &Settings) -> Result<(), Failure>
         false => {
             let message = format!("cannot run: {}; nothing was started", splits.join("\ncannot run: "));
             Err(Failure::new(Code::Config, message)
-                .hint("woodward settings; or take policy = \"strict\" away"))
+                .hint("check woodward settings, or remove policy = \"strict\""))
         }
     }
 }
@@ -116,14 +116,14 @@ pub(crate) fn refused(refused: Refused) -> Failure {
 /// The same for who only wants to know what they say.
 #[cfg(feature = "full")]
 pub(crate) fn unread(refused: Refused) -> Failure {
-    wrong(&refused, |errors| format!("cannot read the settings: {errors} in them"))
+    wrong(&refused, |errors| format!("cannot read the settings: {errors}"))
 }
 
 fn wrong(refused: &Refused, say: impl Fn(&str) -> String) -> Failure {
     let n = refused.0.len();
     let errors = if n == 1 { "1 error".to_owned() } else { format!("{n} errors") };
     let message = format!("{refused}\n{}", say(&errors));
-    Failure::new(Code::Config, message).hint("mend them; woodward settings then shows what holds")
+    Failure::new(Code::Config, message).hint("fix the settings, then check them with woodward settings")
 }
 
 pub(crate) fn absolute(path: &Path) -> PathBuf {

@@ -62,7 +62,7 @@ pub async fn of(file: &Path, os: &Os) -> Result<Successor, Problem> {
     let opened = opened.map_err(|_| cannot(hang::timed_out().to_string()))?;
     let (is_file, opened) = opened.map_err(|e| cannot(e.to_string()))?;
     if !is_file {
-        return Err(cannot("it is no regular file".to_owned()).hint("nothing has changed"));
+        return Err(cannot("it is not a regular file".to_owned()).hint("nothing has changed"));
     }
     let (reader, writer) =
         nix::unistd::pipe2(OFlag::O_CLOEXEC | OFlag::O_NONBLOCK).map_err(|e| cannot(e.to_string()))?;
@@ -118,14 +118,14 @@ pub async fn of(file: &Path, os: &Os) -> Result<Successor, Problem> {
     let output = String::from_utf8_lossy(&output[..length]).trim().to_owned();
     let ready = format!("{READY} {}", woodward_keeper::LANGUAGE);
     let why = match outcome {
-        Err(_) => format!("its trial run did not end within {} s", TIMEOUT.as_secs()),
+        Err(_) => format!("its trial run did not finish within {} s", TIMEOUT.as_secs()),
         Ok(Err(error)) => error.replace(&name.0, &name.1),
         Ok(Ok(Some(ExitStatus::Code(0)))) if output.lines().any(|line| line == ready) => {
             let is_first_release = !output.lines().any(|line| line == FINDS);
             return Ok(Successor { file: opened.into(), is_first_release });
         }
         Ok(Ok(Some(ExitStatus::Code(0)))) => {
-            "it is no woodward that could take over from this one".to_owned()
+            "it is not a woodward binary that can take over from this one".to_owned()
         }
         Ok(Ok(_)) if !output.is_empty() => format!("its trial run failed: {output}"),
         Ok(Ok(status)) => format!("its trial run failed: {status:?}"),

@@ -29,7 +29,12 @@ fn what_is_stopped_stays_down_until_it_is_started() {
 fn a_restart_takes_along_what_a_crash_would() {
     let bed = Bed::up(TREE);
     let second = bed.generation("t/pair/second");
-    check(&bed, &["restart", "first"], 0, &["restarts with t/pair/first: second", "t/pair/first is up, pid"]);
+    check(
+        &bed,
+        &["restart", "first"],
+        0,
+        &["restarting t/pair/first also restarts: second", "t/pair/first is up, pid"],
+    );
     bed.wait_until_up();
     assert!(bed.generation("t/pair/second") > second);
     assert_eq!(bed.row("t/pair")["limit"]["used"], 0);
@@ -77,7 +82,12 @@ fn who_does_not_wait_is_told_so() {
     let bed = Bed::started(&(TREE.to_owned() + slow));
     bed.wait("a first process", |bed| bed.row("t/slow")["pid"].is_number());
     let first = bed.generation("t/slow");
-    check(&bed, &["restart", "--no-wait", "slow"], 0, &["t/slow: restart asked for, not waited for"]);
+    check(
+        &bed,
+        &["restart", "--no-wait", "slow"],
+        0,
+        &["t/slow: restart requested; not waiting for the result"],
+    );
     bed.wait("a second process", |bed| {
         bed.generation("t/slow") > first && bed.row("t/slow")["pid"].is_number()
     });
@@ -131,7 +141,7 @@ fn what_is_after_a_stopped_child_stays_up() {
                 [[child]]\nid = \"db\"\ncommand = [\"sleep\", \"1000\"]\n\
                 [[child]]\nid = \"app\"\nafter = [\"db\"]\ncommand = [\"sleep\", \"1000\"]\n";
     let bed = Bed::up(tree);
-    check(&bed, &["stop", "db"], 0, &["stays up, although after t/db: app", "t/db is stopped"]);
+    check(&bed, &["stop", "db"], 0, &["dependents of t/db that are not stopped: app", "t/db is stopped"]);
     assert_eq!(bed.state("t/app"), "up");
     bed.stop();
 }

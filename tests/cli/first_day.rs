@@ -25,7 +25,8 @@ fn several_are_meant_by_a_pattern_and_all_by_a_flag() {
 fn who_went_along_is_not_restarted_twice() {
     let bed = Bed::up(TREE);
     let before = bed.generation("t/pair/second");
-    let output = check(&bed, &["restart", "first", "second"], 0, &["restarts with t/pair/first: second"]);
+    let output =
+        check(&bed, &["restart", "first", "second"], 0, &["restarting t/pair/first also restarts: second"]);
     assert_eq!(output.matches("second  starting").count(), 1, "{output}");
     assert!(bed.generation("t/pair/second") > before);
     bed.stop();
@@ -36,7 +37,7 @@ fn shutdown_ends_everything_and_woodward_itself() {
     let mut bed = Bed::up(TREE);
     check(&bed, &["shutdown", "nobody"], 64, &["cannot shut nobody down", "woodward status"]);
     let pid = bed.pid("t/web");
-    check(&bed, &["shutdown"], 0, &["stopped after", "t: ended, woodward too"]);
+    check(&bed, &["shutdown"], 0, &["stopped after", "t: stopped; woodward has exited"]);
     assert_eq!(bed.wait_for_the_end().code(), Some(0));
     assert!(!crate::support::bed::lives(pid));
     check(&bed, &["why", "--state", &state(&bed)], 69, &["not running", "t"]);
@@ -107,7 +108,7 @@ fn what_is_left_of_a_tree_whose_file_is_gone_is_swept_by_its_name() {
     std::fs::remove_file(bed.path().join("tree.toml")).expect("a file can be removed");
     let output = check(&bed, &["forget", "t", "--state", &state], 1, &["3 processes are still running"]);
     assert!(output.contains(&format!("woodward sweep t --state {state}` to stop them")), "{output}");
-    check(&bed, &["sweep", "t", "--state", &state], 0, &["3 processes ended"]);
+    check(&bed, &["sweep", "t", "--state", &state], 0, &["3 processes stopped"]);
     check(&bed, &["forget", "t", "--state", &state], 0, &["deleted the history of t"]);
 }
 

@@ -7,6 +7,7 @@ mod first_day;
 mod guarantees;
 mod help;
 mod logs;
+mod options;
 mod refusing;
 mod secrets;
 mod several;

@@ -9,7 +9,7 @@ fn a_path_that_fits_several_is_listed_and_nothing_is_done() {
                 [[child]]\nid = \"b\"\n[[child.child]]\nid = \"x\"\ncommand = [\"sleep\", \"1000\"]\n";
     let bed = Bed::up(tree);
     let pids = (bed.pid("t/a/x"), bed.pid("t/b/x"));
-    check(&bed, &["stop", "x"], 64, &["cannot tell which x is meant", "\n  t/a/x\n  t/b/x\n", "hint: "]);
+    check(&bed, &["stop", "x"], 64, &["x is ambiguous", "\n  t/a/x\n  t/b/x\n", "hint: "]);
     assert_eq!((bed.pid("t/a/x"), bed.pid("t/b/x")), pids);
     check(&bed, &["status", "a/x"], 0, &["t/a/x"]);
     bed.stop();

@@ -486,11 +486,7 @@ fn a_tree_with_failover_is_refused_where_it_cannot_take_part() {
         assert_eq!(bed.wait_for_the_end().code(), Some(78), "{}", bed.output());
         assert!(bed.output().contains(wanted), "{}", bed.output());
     };
-    check(
-        "",
-        &["g.toml"],
-        "cannot run g: it has [failover], and the setting `etcd` names no member of a store",
-    );
+    check("", &["g.toml"], "cannot run g: it has [failover], but the `etcd` setting is empty");
     let etcd = "etcd = [\"http://127.0.0.1:1\"]\n";
     check(
         etcd,

@@ -65,7 +65,7 @@ fn who_only_reads_wrong_settings_is_not_told_that_something_did_not_start() {
         let said = String::from_utf8_lossy(&out.stderr);
         assert_eq!(out.status.code(), Some(78), "{verb}: {said}");
         assert!(
-            said.contains("woodward.toml:1:1: error: ") && said.contains("1 error in them"),
+            said.contains("woodward.toml:1:1: error: ") && said.contains("cannot read the settings: 1 error"),
             "{verb}: {said}"
         );
         assert!(!said.contains("started"), "{verb}: {said}");
@@ -80,7 +80,7 @@ fn settings_spoilt_meanwhile_end_nothing_that_runs() {
     kill_the_daemon(&bed);
     bed.settings("history_keep = 5\n");
     assert_eq!((bed.pid("t/a"), setting(&bed, "history_keep").0), (pid, "3".to_owned()));
-    assert!(bed.ask(&["events", "--json"]).contains("settings stay as they were"));
+    assert!(bed.ask(&["events", "--json"]).contains("keeping the previous settings"));
     kill(daemon_pid(&bed).expect("a daemon runs"), libc::SIGKILL);
     bed.wait("the mended setting", |bed| {
         bed.client(&["settings"]).status.success() && setting(bed, "history_keep").0 == "5"

@@ -36,7 +36,7 @@ fn a_crash_of_each_child_of_each_tree_comes_to_rest() {
                 text.lines().enumerate().filter(|(_, line)| line.contains(id) && line.ends_with("started"));
             let again = again.map(|(n, _)| n).last();
             assert!(ended.is_some() && ended < again, "{} did not come back:\n{text}", worker.path);
-            assert!(!text.contains("never rest"), "{}:\n{text}", worker.path);
+            assert!(!text.contains("never settles"), "{}:\n{text}", worker.path);
         }
     }
 }
@@ -98,11 +98,11 @@ fn a_replay_shows_events_effects_and_changes_of_state() {
     let text = String::from_utf8_lossy(&output.stdout);
     let step = "
 5/8  at 500 ms  ended 2 signal:9  (t/a)
-    fact t/a: ended: SIGKILL, not sent by woodward
-    fact t/a: report: child_terminated, crash
-    fact t/a: rest_for_one: also restarts 1 sibling; restart 1 of 3 in 10s
-    fact t/b: restarts together with a
-    fact t/b: asked to stop: 5s
+    event t/a: ended: SIGKILL, not sent by woodward
+    event t/a: report: child_terminated, crash
+    event t/a: rest_for_one: also restarts 1 sibling; restart 1 of 3 in 10s
+    event t/b: restarts together with a
+    event t/b: asked to stop: 5s
     ask 3 to stop within 5s
     t/a: up as 2 -> waiting as 2
     t/b: up as 3 -> stopping as 3
@@ -116,7 +116,7 @@ fn a_replay_shows_events_effects_and_changes_of_state() {
     );
     let expected = "
 cannot replay tests/cli/one.toml: line 1: `id` is not one of supervisor, worker, at
-hint: `woodward simulate` reads tree files";
+hint: for a tree file, use woodward simulate";
     check(&["replay", "tests/cli/one.toml"], 78, expected);
 }
 
@@ -154,36 +154,36 @@ fn warnings_are_errors_when_strict() {
 #[test]
 fn plan_draws_waves_and_what_each_crash_drags_along() {
     let expected = "
-t: rest_for_one, 1 in 1m, then exit                              most = 1 (file)
+t: rest_for_one, restart limit 1 in 1m, then exit                most = 1 (file)
 wave  child                 ready when             within  a crash restarts
    1  a                     executed                       a, b, c
    2  b                     log \"up\"                   1m  b, c
    3  c                     executed                       itself
-patience: any child: used up at once by 2 crashes in a row, never by
-          crashes over 1m apart
-stop: in reverse, at most 15s (c 5s, b 5s, a 5s)";
+restart limit for any child: exceeded immediately by 2 crashes in a row; never
+  exceeded if crashes are more than 1m apart
+stop: in reverse order, at most 15s (c 5s, b 5s, a 5s)";
     check(&["plan", "tests/cli/three.toml"], 0, expected);
 }
 
 #[test]
 fn plan_by_dependencies_draws_waves_and_transitive_dependents() {
     let expected = "
-g: rest_for_one, 5 in 10m, then exit
+g: rest_for_one, restart limit 5 in 10m, then exit
 wave  child                 ready when             within  a crash restarts
    1  db                    executed                       db, api, web; then
                                                            parks
    1  bus                   executed                       bus, api, web, jobs
    2  api                   executed                       api, web
    2  jobs                  one_for_all, 5 in 10m          then parks
-      1 migrate             ended well                 1m  itself; stops queue
+      1 migrate             completed                  1m  itself; stops queue
       2 queue               executed                       nothing
    3  web                   tcp …:80, 1s               1m  itself
    -  cache                 left out: enabled = false
-patience: db: used up after 6s of crashes in a row, never by crashes
-          over 20s apart
-patience: bus, api, migrate, web: used up after 30s of crashes in a
-          row, never by crashes over 2m apart
-stop: in reverse, at most 30s (web 5s, api 5s, db 20s)";
+restart limit for db: exceeded after 6s of repeated crashes; never exceeded if
+  crashes are more than 20s apart
+restart limit for bus, api, migrate, web: exceeded after 30s of repeated
+  crashes; never exceeded if crashes are more than 2m apart
+stop: in reverse order, at most 30s (web 5s, api 5s, db 20s)";
     check(&["plan", "tests/cli/graph.toml"], 0, expected);
 }
 
@@ -222,9 +222,6 @@ fn check_says_that_one_service_may_end_the_others_and_what_keeps_them_apart() {
         "[[child]]\nid = \"a\"\ncommand = \"sleep 1\"\n[[child]]\nid = \"b\"\ncommand = \"sleep 1\"\n";
     let output = check(&format!("id = \"t\"\n{children}"));
     let hint = output.split_once("the first [[child]]:\n").unwrap_or_else(|| panic!("{output}")).1;
-    assert!(
-        output.contains("remark: one service of t that keeps crashing ends the whole tree after"),
-        "{output}"
-    );
-    assert!(!check(&format!("id = \"t\"\n{hint}{children}")).contains("remark"), "the hint works");
+    assert!(output.contains("note: if any service of t keeps crashing, t gives up after"), "{output}");
+    assert!(!check(&format!("id = \"t\"\n{hint}{children}")).contains("note:"), "the hint works");
 }

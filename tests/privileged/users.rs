@@ -46,7 +46,7 @@ fn the_socket_is_its_owners_and_strangers_are_refused() {
         (out.status.code(), String::from_utf8_lossy(&out.stderr).into_owned())
     };
     let (code, text) = stranger();
-    assert!(code == Some(77) && text.contains("it is another user's"), "{code:?} {text}");
+    assert!(code == Some(77) && text.contains("it belongs to another user"), "{code:?} {text}");
     // The daemon does not rely on the mode alone.
     open(&bed.socket(), 0o666);
     let (code, text) = stranger();

@@ -246,7 +246,7 @@ fn sweep_ends_what_nobody_serves_and_nothing_else_as_root() {
     assert_ne!(bed.leftovers(), [] as [String; 0], "after a failure the next one goes on with what runs");
     let swept = sweep(&bed);
     assert!(swept.status.success(), "{}", String::from_utf8_lossy(&swept.stderr));
-    assert_eq!(String::from_utf8_lossy(&swept.stdout), "3 processes ended\n");
+    assert_eq!(String::from_utf8_lossy(&swept.stdout), "3 processes stopped\n");
     bed.wait("nothing to be left", |bed| bed.leftovers().is_empty());
     run_again(&mut bed);
     bed.wait_until_up();

@@ -199,7 +199,7 @@ fn a_broken_tree_file_does_not_keep_a_new_keeper_from_what_runs() {
     bed.run(&[file.as_os_str()]);
     bed.wait_until_up();
     assert_eq!(["t/a", "t/b", "t/c"].map(|path| bed.pid(path)), before);
-    assert!(bed.output().contains("what runs goes on as it was applied last"), "{}", bed.output());
+    assert!(bed.output().contains("the last applied configuration stays in effect"), "{}", bed.output());
     kill(before[0], libc::SIGKILL);
     bed.wait("the restart", |bed| bed.row("t/a")["restarts"] == 1 && bed.state("t/a") == "up");
     bed.stop();

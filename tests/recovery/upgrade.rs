@@ -72,13 +72,13 @@ fn a_file_that_fails_its_trial_changes_nothing() {
         assert_eq!(daemon_pid(&bed), Some(daemon), "{}", file.display());
     };
     check(Path::new("/no/such/file"), "No such file");
-    check(Path::new("/bin/true"), "no woodward that could take over");
+    check(Path::new("/bin/true"), "not a woodward binary that can take over");
     check(Path::new("/bin/false"), "its trial run failed");
     check(&text, "not executable");
     // Nobody ever writes to it.
     let pipe = bed.path().join("pipe");
     nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).expect("a pipe can be made");
-    check(&pipe, "no regular file");
+    check(&pipe, "not a regular file");
     // What was applied counts, not what lies on the disk by now.
     fs::write(bed.path().join("tree.toml"), "id = ").expect("written");
     bed.ask(&["upgrade"]);

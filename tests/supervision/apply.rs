@@ -167,7 +167,7 @@ fn who_reloads_after_a_change_of_the_settings_is_told_what_takes_it_up() {
     let before = running(&bed);
     bed.settings("history_keep = 9\n");
     kill(bed.daemon(), libc::SIGHUP);
-    let told = "not applied from the settings: history_keep; woodward upgrade does that";
+    let told = "changed settings are not in effect yet: history_keep; run woodward upgrade to apply them";
     bed.wait("a word about it", |bed| bed.output().contains(told));
     bed.ask(&["upgrade"]);
     assert!(!bed.ask(&["settings"]).contains("  now  "), "it goes by them");
@@ -357,7 +357,7 @@ fn a_pool_serves_while_another_plan_is_applied_and_what_a_person_is_to_start_wai
     assert_eq!(bed.state("t/admin"), "up");
     let file = bed.write("tree.toml", &tree(1001));
     let file = file.to_str().expect("a path of letters");
-    assert_eq!(bed.ask(&["apply", "--dry-run", file]).matches("one after the other").count(), 3);
+    assert_eq!(bed.ask(&["apply", "--dry-run", file]).matches("one at a time").count(), 3);
     bed.ask(&["apply", file]);
     // Of the three never two were away: each stopped when the one before was ready.
     let events = bed.ask(&["events", "--json"]);
@@ -382,15 +382,15 @@ fn limits_are_set_while_a_service_runs_and_hold_for_later_daemons_and_applies_as
     let run = (bed.pid("t/a"), bed.generation("t/a"));
     let shown = |bed: &Bed| bed.ask(&["status", "t/a"]);
     bed.ask(&["set", "t/a", "memory_max=64M", "cpu_weight=200"]);
-    assert!(shown(&bed).contains("64M, set while it ran; its files say nothing"), "{}", shown(&bed));
+    assert!(shown(&bed).contains("64M, set at runtime; the tree file has nothing"), "{}", shown(&bed));
     crate::support::daemon::kill_the_daemon(&bed);
     bed.wait_until_up();
     bed.ask(&["apply", &file]);
-    assert!(shown(&bed).contains("64M, set while it ran"), "{}", shown(&bed));
+    assert!(shown(&bed).contains("64M, set at runtime"), "{}", shown(&bed));
     bed.ask(&["set", "t/a", "cpu_weight=", "--save"]);
     let layer = bed.read("tree.d/99-set.toml");
     assert!(layer.contains("memory_max = \"64M\"") && !layer.contains("cpu_weight"), "{layer}");
-    assert!(!shown(&bed).contains("while it ran"), "{}", shown(&bed));
+    assert!(!shown(&bed).contains("set at runtime"), "{}", shown(&bed));
     assert_eq!((bed.pid("t/a"), bed.generation("t/a")), run, "nobody restarts");
     for (wrong, output) in [
         (["t/a", "command=x"], "cannot set t/a: `command` cannot change while a service runs"),

@@ -124,6 +124,6 @@ fn trees_that_need_more_descriptors_than_there_are_are_told_beforehand() {
         String::from_utf8_lossy(&output.stdout).into_owned()
     };
     let said = check(1024);
-    assert!(said.contains("1024 descriptors") && said.contains("ulimit -Hn 3000"), "{said}");
+    assert!(said.contains("1024 file descriptors") && said.contains("ulimit -Hn 3000"), "{said}");
     assert!(!check(3000).contains("descriptors"));
 }

@@ -176,7 +176,7 @@ fn no_woodward_is_shut_down_by_guess_while_another_says_nothing() {
     kill(daemon, libc::SIGSTOP);
     let refused = command(&clear, &["shutdown"]);
     let why = String::from_utf8_lossy(&refused.stderr).into_owned();
-    assert!(why.contains("cannot tell which woodward is meant") && why.contains("b.sock"), "{why}");
+    assert!(why.contains("cannot choose a woodward to shut down") && why.contains("b.sock"), "{why}");
     assert_eq!(refused.status.code(), Some(64));
     let hung = command(&clear, &["shutdown", "b"]);
     let why = String::from_utf8_lossy(&hung.stderr).into_owned();

@@ -86,5 +86,5 @@ fn what_cannot_be_run_alone_starts_nothing() {
     }
     check("t/s/b", 78, "cannot run t/s/b alone: it is no supervisor\nhint: --at t/s\n");
     check("t/z", 78, "cannot run t/z alone: no such path");
-    check("../x", 64, "it is no path");
+    check("../x", 64, "it is not a valid path");
 }

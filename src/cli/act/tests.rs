@@ -86,7 +86,7 @@ fn a_failed_start_says_why_and_its_last_lines() {
     insta::assert_snapshot!(text, @r#"
     manager  starting … failed after 1.2s: exit 42 before it was ready
              | cannot reach the configuration database at 127.0.0.1:3212
-    acs/manager is backing off, again in 400ms
+    acs/manager is backing off; next attempt in 400ms
     "#);
     assert_eq!(end.unwrap_err().code, Code::Failed);
 }
@@ -116,7 +116,7 @@ fn a_restart_says_who_goes_along() {
         ],
     );
     insta::assert_snapshot!(text, @r#"
-    restarts with acs/logging/channel: logger
+    restarting acs/logging/channel also restarts: logger
     logger  stopping … stopped after 519ms: exit 0
     channel  stopping … stopped after 10s: SIGKILL
     channel  starting … up after 1s, pid 91223
@@ -140,9 +140,9 @@ fn a_stop_says_who_stays_up() {
         ],
     );
     insta::assert_snapshot!(text, @r#"
-    stays up, although after acs/naming: manager, logging
+    dependents of acs/naming that are not stopped: manager, logging
     naming  stopping … stopped after 20ms: exit 0
-    acs/naming is stopped, until woodward start acs/naming
+    acs/naming is stopped; start it again with woodward start acs/naming
     "#);
 }
 

@@ -72,7 +72,7 @@ impl ChaosPrinter {
         self.tally.left_out = left_out;
         let limits = match left_out {
             0 => String::new(),
-            n => format!("; {n} more would use up a limit"),
+            n => format!("; {n} more would exceed a restart limit"),
         };
         let (seed, faults, time) = (plan.seed, planned.len(), span(plan.time));
         self.line(&format!("chaos on {}: seed {seed}, {faults} faults in {time}{limits}", plan.tree));
@@ -108,7 +108,7 @@ impl ChaosPrinter {
     }
 
     pub(super) fn skipped(&mut self, at: u64, planned: &Planned, why: &str) {
-        self.event(at, planned.n, &planned.path, &format!("{} left out: {why}", planned.kind.name()));
+        self.event(at, planned.n, &planned.path, &format!("{} skipped: {why}", planned.kind.name()));
         self.tally.skipped.push(Skipped { n: planned.n, why: why.to_owned() });
     }
 
@@ -119,8 +119,8 @@ impl ChaosPrinter {
         }
         let after = about(Duration::from_millis(age));
         let text = match (planned.kind, restarted) {
-            (Kind::Daemon, _) => format!("another daemon after {after} at most"),
-            (_, 0) => format!("over after {after}, nothing was restarted"),
+            (Kind::Daemon, _) => format!("daemon restarted within {after}"),
+            (_, 0) => format!("recovered after {after}, nothing was restarted"),
             (_, 1) => format!("up again after {after}"),
             (_, n) => format!("{n} up again after {after}"),
         };
@@ -139,13 +139,13 @@ impl ChaosPrinter {
         let slowest = faults.iter().filter_map(|outcome| outcome.over_after).max().unwrap_or(0);
         let restarted: usize = faults.iter().map(|outcome| outcome.restarted).sum();
         self.line(&format!(
-            "\n{} faults, {} left out; {restarted} restarts explained, the slowest over after {}",
+            "\n{} faults, {} skipped; {restarted} restarts explained; the slowest recovery took {}",
             faults.len(),
             skipped.len(),
             about(Duration::from_millis(slowest)),
         ));
         if broken.is_empty() {
-            self.line("nothing is broken: no orphan, no doubled process, everything is up\n");
+            self.line("all checks passed: no orphaned or duplicate processes, everything is up\n");
         }
         for what in broken {
             let mut lines = wrap(&self.style.text(what), WIDTH - 8).into_iter();

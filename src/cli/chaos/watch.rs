@@ -1,6 +1,6 @@
 //! What must not happen while harm is done, looked for in what the daemon says and in who is really there.
 //!
-//! * two generations of one path never live at once, and none starts before the end of the last one is recorded;
+//! * two generations of one path never are running at the same time, and none starts before the end of the last one is recorded;
 //! * no process is left of a generation that is no more;
 //! * what was down before comes up by nobody but a person.
 //!
@@ -77,7 +77,7 @@ impl Watch {
                     self.running.insert(path.clone(), generation).filter(|g| *g != generation)
                 {
                     self.breaks(format!(
-                        "{path}: generation {generation} was started and no end of {before} is recorded"
+                        "{path}: generation {generation} started, but no exit of generation {before} is recorded"
                     ));
                 }
             }
@@ -97,7 +97,7 @@ impl Watch {
         let up_again: Vec<String> = rows
             .iter()
             .filter(|row| row.state == State::Up && self.down.contains(&row.path))
-            .map(|row| format!("{}: it was down before, and is up though nobody started it", row.path))
+            .map(|row| format!("{}: it was down before, and is now up without having been started", row.path))
             .collect();
         up_again.into_iter().for_each(|what| self.breaks(what));
         let wrong = self.looks_wrong(rows, processes.unwrap_or_default());
@@ -117,18 +117,23 @@ impl Watch {
             let Members { path, generation, pids } = members;
             let newer = |other: &&Members| other.path == *path && other.generation > *generation;
             if let Some(other) = mine().rfind(newer) {
-                wrong.push(format!("{path}: generations {generation} and {} live at once", other.generation));
+                wrong.push(format!(
+                    "{path}: generations {generation} and {} are running at the same time",
+                    other.generation
+                ));
                 continue;
             }
             let who: Vec<String> = pids.iter().map(i32::to_string).collect();
             let who = who.join(", ");
             match rows.iter().find(|row| row.path == *path) {
-                None => wrong.push(format!("{path}: processes of nobody: {who}")),
+                None => wrong.push(format!("{path}: orphaned processes: {who}")),
                 Some(row) if row.generation != *generation => {
-                    wrong.push(format!("{path}: left of generation {generation}: {who}"));
+                    wrong.push(format!("{path}: processes remain from generation {generation}: {who}"));
                 }
                 Some(row) if !may_have_processes(row.state) => {
-                    wrong.push(format!("{path}: left of generation {generation}, which is over: {who}"));
+                    wrong.push(format!(
+                        "{path}: processes remain from finished generation {generation}: {who}"
+                    ));
                 }
                 Some(_) => {}
             }
@@ -138,7 +143,10 @@ impl Watch {
                 let Some(pid) = row.pid else { continue };
                 let there = mine().any(|members| members.path == row.path && members.pids.contains(&pid));
                 if !there {
-                    wrong.push(format!("{}: said to be up as {pid}, which is not in its group", row.path));
+                    wrong.push(format!(
+                        "{}: reported as up with pid {pid}, which is not one of its processes",
+                        row.path
+                    ));
                 }
             }
         }
@@ -182,17 +190,20 @@ mod tests {
         let rows = [row("t/a", State::Up, 3, Some(8))];
         let processes = [members("t/a", 2, &[7]), members("t/a", 3, &[8])];
         assert_eq!(broken(&rows, &processes, 3), [""; 0]);
-        assert_eq!(broken(&rows, &processes, 4), ["t/a: generations 2 and 3 live at once"]);
+        assert_eq!(broken(&rows, &processes, 4), ["t/a: generations 2 and 3 are running at the same time"]);
     }
 
     #[test]
     fn what_is_left_behind_is_broken() {
         let left = [members("t/a", 2, &[7])];
         let check = |row: Row, expected: &str| assert_eq!(broken(&[row], &left, 9), [expected]);
-        check(row("t/a", State::Backoff, 2, None), "t/a: left of generation 2, which is over: 7");
-        check(row("t/a", State::Starting, 3, None), "t/a: left of generation 2: 7");
-        check(row("t/b", State::Stopped, 3, None), "t/a: processes of nobody: 7");
-        check(row("t/a", State::Up, 2, Some(8)), "t/a: said to be up as 8, which is not in its group");
+        check(row("t/a", State::Backoff, 2, None), "t/a: processes remain from finished generation 2: 7");
+        check(row("t/a", State::Starting, 3, None), "t/a: processes remain from generation 2: 7");
+        check(row("t/b", State::Stopped, 3, None), "t/a: orphaned processes: 7");
+        check(
+            row("t/a", State::Up, 2, Some(8)),
+            "t/a: reported as up with pid 8, which is not one of its processes",
+        );
     }
 
     #[test]
@@ -201,7 +212,7 @@ mod tests {
         let up = [row("t/a", State::Up, 3, None)];
         let mut watch = Watch::new("t", &[row("t/a", State::Stopped, 2, None)], 0);
         watch.look(&up, None, 0);
-        assert_eq!(watch.broken, ["t/a: it was down before, and is up though nobody started it"]);
+        assert_eq!(watch.broken, ["t/a: it was down before, and is now up without having been started"]);
         let mut watch = Watch::new("t", &[row("t/a", State::Stopped, 2, None)], 0);
         watch.fact(&fact("started_by_hand"));
         watch.look(&up, None, 0);
@@ -221,6 +232,6 @@ mod tests {
         facts.iter().chain(&facts).for_each(|fact| watch.fact(fact));
         assert_eq!(watch.broken, [""; 0]);
         watch.fact(&fact(8, "started", 4));
-        assert_eq!(watch.broken, ["t/a: generation 4 was started and no end of 3 is recorded"]);
+        assert_eq!(watch.broken, ["t/a: generation 4 started, but no exit of generation 3 is recorded"]);
     }
 }

@@ -65,7 +65,8 @@ fn widest(supervisor: &Supervisor, depth: usize) -> usize {
 impl Drawing<'_> {
     fn head(&mut self, variables: &[Known]) {
         let root = &self.plan.tree.root;
-        let left = format!("{}: {}, then {}", self.plan.tree.id, flags(root), then(root.exhausted));
+        let limit = flags(root).replacen(", ", ", restart limit ", 1);
+        let left = format!("{}: {limit}, then {}", self.plan.tree.id, then(root.exhausted));
         let shown = |known: &&Known| !known.in_file || (known.literal && known.value.parse::<i64>().is_ok());
         let origin = |known: &Known| if known.in_file { "file".to_owned() } else { known.origin.clone() };
         let right = variables.iter().filter(shown).map(|known| {
@@ -179,17 +180,21 @@ impl Drawing<'_> {
             let names: Vec<&str> = paths.iter().map(|path| format::leaf(path)).collect();
             let whom = if all { "any child".to_owned() } else { names.join(", ") };
             let limit = if patience.never() {
-                "never, delays outlast the window".to_owned()
+                "never exceeded, because the backoff outlasts the period".to_owned()
             } else if patience.gives_up_after.is_zero() {
-                format!("at once by {} crashes in a row", patience.intensity + 1)
+                format!("exceeded immediately by {} crashes in a row", patience.intensity + 1)
             } else {
-                format!("after {} of crashes in a row", format::about(patience.gives_up_after))
+                format!("exceeded after {} of repeated crashes", format::about(patience.gives_up_after))
             };
             let slow = match patience.intensity {
+                _ if patience.never() => String::new(),
                 0 => String::new(),
-                _ => format!(", never by crashes over {} apart", format::span(patience.slowest)),
+                _ => format!(
+                    "; never exceeded if crashes are more than {} apart",
+                    format::span(patience.slowest)
+                ),
             };
-            self.text += &lines(&format!("patience: {whom}: used up {limit}{slow}"), 10);
+            self.text += &lines(&format!("restart limit for {whom}: {limit}{slow}"), 2);
         }
     }
 
@@ -200,35 +205,44 @@ impl Drawing<'_> {
             let Some(outcome) = failing::outcome(&self.plan.tree, &paths) else { continue };
             let Some(first) = outcome.gave_up.get(&above) else { continue };
             let when = |time: Duration| match time {
-                Duration::ZERO => "at once".to_owned(),
+                Duration::ZERO => "immediately".to_owned(),
                 time => format!("after {}", format::about(time)),
             };
             let name = if above == *self.plan.tree.id { &above } else { format::leaf(&above) };
-            let mut text = format!("together: all services of {name}: used up {}", when(*first));
+            let mut text = format!(
+                "if all services of {name} keep crashing: its restart limit is exceeded {}",
+                when(*first)
+            );
             match outcome.tree_ended {
-                Some(end) if above != *self.plan.tree.id => text += &format!(", the tree ends {}", when(end)),
-                Some(_) => text += ", the tree ends",
+                Some(end) if above != *self.plan.tree.id => {
+                    text += &format!(", and the tree stops {}", when(end))
+                }
+                Some(_) => text += ", and the tree stops",
                 None => {}
             }
-            self.text += &lines(&text, 10);
+            self.text += &lines(&text, 2);
         }
     }
 
     fn stop(&mut self) {
         let root = &self.plan.tree.root;
         let chain = outline::slowest_stop(root);
-        let sum = outline::total(&chain);
-        let most = match (self.plan.tree.shutdown, sum) {
-            (Some(deadline), Some(sum)) => Some(deadline.min(sum)),
-            (deadline, sum) => deadline.or(sum),
-        };
-        let most = most.map_or_else(|| "with no limit".to_owned(), |most| format!("at most {}", show(most)));
+        let most = longest_stop(self.plan);
+        let most = most.map_or_else(|| "no time limit".to_owned(), |most| format!("at most {}", show(most)));
         let one = |(at, time): &(usize, Option<Duration>)| {
             let time = time.map_or_else(|| "no limit".to_owned(), show);
             format!("{} {time}", outline::children(root)[*at].id)
         };
         let chain: Vec<String> = chain.iter().map(one).collect();
-        self.text += &lines(&format!("stop: in reverse, {most} ({})", chain.join(", ")), 6);
+        self.text += &lines(&format!("stop: in reverse order, {most} ({})", chain.join(", ")), 6);
+    }
+}
+
+/// Returns the longest time that stopping the tree can take, or `None` if it has no limit.
+pub(super) fn longest_stop(plan: &Plan) -> Option<Duration> {
+    match (plan.tree.shutdown, outline::total(&outline::slowest_stop(&plan.tree.root))) {
+        (Some(deadline), Some(sum)) => Some(deadline.min(sum)),
+        (deadline, sum) => deadline.or(sum),
     }
 }
 
@@ -243,7 +257,7 @@ fn then(exhausted: Exhausted) -> &'static str {
         Exhausted::Escalate | Exhausted::Exit => "exit",
         Exhausted::Park => "park",
         Exhausted::Failover => "failover",
-        Exhausted::Reboot => "reboot",
+        Exhausted::Reboot => "exit (generated units reboot)",
     }
 }
 
@@ -277,10 +291,10 @@ fn drags(supervisor: &Supervisor, group: &[usize], at: usize, path: &str) -> Str
     text
 }
 
-fn ready_when(worker: Option<&WorkerPlan>, child: &Child, secrets: &[String]) -> String {
+pub(super) fn ready_when(worker: Option<&WorkerPlan>, child: &Child, secrets: &[String]) -> String {
     let Kind::Worker(spec) = &child.kind else { return String::new() };
     if spec.oneshot {
-        return "ended well".to_owned();
+        return "completed".to_owned();
     }
     let mut text = match worker.and_then(|worker| worker.ready.as_ref()) {
         None => "executed".to_owned(),

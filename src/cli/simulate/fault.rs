@@ -67,7 +67,7 @@ impl FromStr for Fault {
             Some((rest, "always")) => (rest, None),
             Some((rest, times)) => match times.parse() {
                 Ok(times @ 1..) => (rest, Some(times)),
-                _ => return Err(format!("\"{times}\" is no number of times, nor `always`")),
+                _ => return Err(format!("\"{times}\" is not a number or `always`")),
             },
             None => (rest, Some(1)),
         };
@@ -80,7 +80,7 @@ impl FromStr for Reason {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Reason, String> {
-        let unknown = || format!("\"{text}\" is none of {REASONS}");
+        let unknown = || format!("\"{text}\" is not one of {REASONS}");
         Ok(match text {
             "crash" => Reason::Ends(Exit::Code(1)),
             "normal" => Reason::Ends(Exit::Code(0)),

@@ -316,12 +316,12 @@ fn curl_is_answered_in_json_also_when_it_is_wrong() {
     check(s, "GET /v1/why", "400", "`path=` is missing");
     check(s, "GET /v1/logs?n=many", "400", "not a number");
     check(s, "GET /v1/up?pat=t", "400", "unknown `pat=`");
-    check(s, "GET /v2/status", "400", "no such address");
-    check(s, "GET /v1/stop?path=b", "400", "wrong method");
-    check(s, "POST /v1/status", "400", "wrong method");
-    check(s, "POST /v1/explode?path=b", "400", "cannot explode: no such verb");
+    check(s, "GET /v2/status", "400", "no such endpoint");
+    check(s, "GET /v1/stop?path=b", "400", "method not allowed");
+    check(s, "POST /v1/status", "400", "method not allowed");
+    check(s, "POST /v1/explode?path=b", "400", "unknown command \\\"explode\\\"");
     check(s, "POST /v1/hold?path=b&for=long", "400", "not a time such as 2h");
-    check(s, "POST /v1/stop?path=a", "409", "\"hint\":\"write more of the path\"");
+    check(s, "POST /v1/stop?path=a", "409", "\"hint\":\"use a longer path\"");
 }
 
 #[test]
@@ -345,7 +345,12 @@ fn the_memory_of_a_service_is_read_while_others_are_answered() {
 #[test]
 fn a_mistake_in_the_daemon_is_an_answer_too() {
     let served = served(Fake::of(PATHS));
-    check(&served.socket, "GET /v1/why?path=t/a", "500", "\"error\":\"cannot answer: a mistake in woodward");
+    check(
+        &served.socket,
+        "GET /v1/why?path=t/a",
+        "500",
+        "\"error\":\"cannot handle the request: internal error in woodward",
+    );
     check(&served.socket, "GET /v1/why?path=b", "200", "t/g/b is up");
 }
 

@@ -34,7 +34,7 @@ const things = {
     await page.getByRole("button", { name: "Change limits" }).click();
     await page.getByLabel("Memory throttling threshold").fill("64M");
     await page.keyboard.press("Enter");
-    await page.getByText("64M, set while it ran; its files say nothing").waitFor();
+    await page.getByText("64M, set at runtime; the tree file has nothing").waitFor();
     await page.getByRole("link", { name: "Usage" }).click();
     await page.getByRole("row", { name: path }).getByRole("link").click();
     // Before it is there, the key is nobody's.

@@ -33,7 +33,7 @@ fn after_a_shutdown_the_unit_is_down_until_somebody_starts_it() {
     bed.sh("systemctl start woodward");
     bed.wait("woodward is-up");
     let told = bed.sh("woodward shutdown");
-    let last = "woodward.service: stopped; systemctl start woodward.service starts it again";
+    let last = "woodward.service: stopped; start it again with systemctl start woodward.service";
     assert_eq!(told.lines().last(), Some(last), "{told}");
     let properties = ["ActiveState", "Result", "NRestarts"].map(|name| bed.property(name));
     assert_eq!(properties, ["inactive", "success", "0"]);
@@ -80,7 +80,7 @@ fn a_users_manager_does_not_start_it_again_either() {
     bed.sh(&format!("{own} systemctl --user start site"));
     bed.wait(&format!("{own} woodward is-up"));
     let told = bed.sh(&format!("{own} woodward shutdown"));
-    assert!(told.ends_with("systemctl --user start site.service starts it again"), "{told}");
+    assert!(told.ends_with("start it again with systemctl --user start site.service"), "{told}");
     assert_eq!(bed.sh(&format!("{own} systemctl --user show -P ActiveState site")), "inactive");
 }
 
@@ -94,12 +94,15 @@ fn a_daemon_that_systemd_would_start_again_against_its_will_is_not_shut_down() {
     let own = "export WOODWARD_SOCKET=/run/site/socket;";
     bed.wait(&format!("{own} woodward is-up"));
     let told = bed.sh(&format!("{own} runuser -u daemon -- woodward shutdown 2>&1; echo exit $?"));
-    assert!(told.contains("cannot shut down: systemd would start site.service again"), "{told}");
+    assert!(told.contains("cannot shut down: systemd would restart site.service"), "{told}");
     assert!(told.ends_with("hint: systemctl stop site.service\nexit 77"), "{told}");
     assert!(bed.holds(&format!("{own} woodward is-up")), "nothing was stopped");
     // Root may do what the daemon may not.
     let told = bed.sh(&format!("{own} woodward shutdown && {DOWN}"));
-    assert!(told.ends_with("site.service: stopped; systemctl start site.service starts it again"), "{told}");
+    assert!(
+        told.ends_with("site.service: stopped; start it again with systemctl start site.service"),
+        "{told}"
+    );
 }
 
 #[test]

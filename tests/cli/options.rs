@@ -1,0 +1,102 @@
+//! Options that several commands share: `-m`, `--dry-run` and `--json`.
+
+use serde_json::{Value, json};
+
+use super::{TREE, check};
+use crate::support::bed::{Bed, repository};
+
+/// Runs a command and parses every line of its standard output as JSON.
+fn json_lines(bed: &Bed, args: &[&str], code: i32) -> Vec<Value> {
+    let output = bed.client(args);
+    assert_eq!(output.status.code(), Some(code), "{args:?}: {output:?}");
+    let text = String::from_utf8_lossy(&output.stdout);
+    text.lines().map(|line| serde_json::from_str(line).unwrap_or_else(|e| panic!("{e}: {line}"))).collect()
+}
+
+#[test]
+fn a_dry_run_of_restart_or_stop_changes_nothing() {
+    let bed = Bed::up(&TREE.replace("id      = \"second\"", "id = \"second\"\nafter = [\"first\"]"));
+    let pids = || [bed.pid("t/pair/first"), bed.pid("t/pair/second")];
+    let before = pids();
+    let text = bed.ask(&["restart", "--dry-run", "first", "second"]);
+    assert_eq!(text, "would restart t/pair/first\n  would also restart: t/pair/second\n");
+    assert_eq!(bed.ask(&["restart", "--dry-run", "--only", "first"]), "would restart t/pair/first\n");
+    check(&bed, &["stop", "--dry-run", "pair"], 0, &["would stop t/pair\n", "t/pair/second is up"]);
+    let plan =
+        json!({"what": "plan", "path": "t/pair/first", "goes_along": [], "stays_up": ["t/pair/second"]});
+    assert_eq!(json_lines(&bed, &["stop", "--dry-run", "--json", "first"], 0), [plan]);
+    check(&bed, &["stop", "--dry-run", "nothing"], 64, &["cannot find nothing"]);
+    assert_eq!(pids(), before);
+    bed.stop();
+}
+
+#[test]
+fn apply_and_shutdown_record_their_reason() {
+    let mut bed = Bed::up(TREE);
+    let file = bed.write("next.toml", &TREE.replace("port 80", "port 81"));
+    bed.ask(&["apply", &file.to_string_lossy(), "-m", "ticket 7 & 8"]);
+    check(&bed, &["events"], 0, &["ticket 7 & 8"]);
+    let lines = json_lines(&bed, &["shutdown", "--json", "-m", "new disk"], 0);
+    assert!(lines.iter().any(|line| line.to_string().contains("new disk")), "{lines:?}");
+    let last = lines.last().expect("an outcome");
+    assert_eq!(
+        (&last["what"], &last["path"], &last["problem"]),
+        (&json!("outcome"), &json!("t"), &Value::Null)
+    );
+    assert_eq!(bed.wait_for_the_end().code(), Some(0));
+}
+
+#[test]
+fn signal_explains_the_order_of_its_arguments() {
+    let bed = Bed::new();
+    check(&bed, &["signal", "HUP", "ccd"], 64, &["hint: put the service first: woodward signal ccd HUP"]);
+    let text = check(&bed, &["signal", "ccd", "nonsense"], 64, &["cannot signal ccd: "]);
+    assert!(!text.contains("service first"), "{text}");
+}
+
+#[test]
+fn check_without_a_file_checks_the_default_trees() {
+    let mut bed = Bed::new();
+    let trees = bed.path().join("trees");
+    std::fs::create_dir(&trees).expect("a directory");
+    bed.settings(&format!("trees = \"{}\"\n", trees.display()));
+    check(&bed, &["check"], 64, &["cannot check: no tree file given", "woodward check FILE"]);
+    bed.write("trees/t.toml", TREE);
+    check(&bed, &["check"], 0, &["t.toml: 3 services, no errors"]);
+    bed.write("trees/copy.toml", TREE);
+    check(&bed, &["check"], 78, &["error: two trees are called t"]);
+}
+
+#[test]
+fn check_and_plan_print_json() {
+    let bed = Bed::new();
+    bed.write("good.toml", TREE);
+    bed.write("bad.toml", &TREE.replace("rest_for_one", "rest"));
+    let result = &json_lines(&bed, &["check", "--json", "good.toml", "bad.toml"], 78)[0];
+    assert_eq!((&result["ok"], &result["files"][0]["services"]), (&json!(false), &json!(3)));
+    let error = &result["files"][1]["diagnostics"][0];
+    assert_eq!((&error["severity"], &error["line"]), (&json!("error"), &json!(11)));
+
+    let plan = &json_lines(&bed, &["plan", "--json", "good.toml"], 0)[0];
+    assert_eq!(plan["children"][1]["supervisor"]["strategy"], "rest_for_one");
+    assert_eq!(plan["children"][2]["crash_restarts"], json!(["t/pair/first", "t/pair/second"]));
+    let child = &json_lines(&bed, &["plan", "--json", "good.toml", "web"], 0)[0];
+    assert_eq!((&child["path"], &child["keys"][0]["line"]), (&json!("t/web"), &json!(5)));
+    assert!(json_lines(&bed, &["plan", "--json", "--vars", "good.toml"], 0)[0]["variables"].is_array());
+    assert!(json_lines(&bed, &["plan", "--json", "bad.toml"], 78).is_empty());
+}
+
+#[test]
+fn simulate_and_replay_print_json() {
+    let bed = Bed::new();
+    bed.write("tree.toml", &format!("exhausted = \"reboot\"\n{TREE}"));
+    let lines = json_lines(&bed, &["simulate", "--json", "tree.toml", "--fault", "web*always"], 0);
+    assert!(lines.iter().any(|line| line["what"] == "fact" && line["path"] == "t/web"), "{lines:?}");
+    assert_eq!(lines.last().expect("an outcome")["ended"], "reboot");
+    check(&bed, &["simulate", "tree.toml", "--fault", "web*always"], 0, &["woodward run would exit with 1"]);
+
+    let steps =
+        json_lines(&bed, &["replay", "--json", &repository("tests/cli/trace.txt").to_string_lossy()], 0);
+    assert_eq!((steps.len(), &steps[4]["at"]), (8, &json!(500)));
+    assert_eq!(steps[4]["changes"][1]["to"], json!({"state": "stopping", "generation": 3}));
+}
