@@ -109,14 +109,16 @@ pub(super) fn place(report: &mut Report, deployment: &Deployment, options: &Opti
 fn channels(report: &mut Report, deployment: &Deployment) {
     let all = &deployment.channels;
     if all.len() > MORE_CHANNELS {
-        let message =
-            format!("{} more notification services, and ACS has ports for {MORE_CHANNELS}", all.len());
+        let message = format!(
+            "{} additional notification services are defined, but ACS has ports for {MORE_CHANNELS}",
+            all.len()
+        );
         report.placeless(Severity::Error, message);
     }
     let mut ids = BTreeSet::new();
     for name in all {
         if !name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c)) {
-            let message = format!("a notification service is called \"{name}\"");
+            let message = format!("\"{name}\" is not a valid name for a notification service");
             report.placeless(Severity::Error, message).hint("letters, digits, _, - and .");
         } else if !ids.insert(name.to_ascii_lowercase()) {
             report.placeless(Severity::Error, format!("two notification services are called {name}"));
@@ -147,12 +149,12 @@ fn manager(report: &mut Report, deployment: &Deployment, options: &Options) -> S
     match named {
         Some(host) if is_name(&host) => short(&host, &options.here),
         Some(host) => {
-            let message = format!("the manager is on a host called \"{host}\"");
+            let message = format!("the manager's host \"{host}\" is not a valid host name");
             report.placeless(Severity::Error, message).hint("letters, digits, - and .");
             options.here.clone()
         }
         None => {
-            let message = format!("nobody says where the manager runs: taken to be {}", options.here);
+            let message = format!("the manager's host is not specified: assuming {}", options.here);
             report.placeless(Severity::Warning, message).hint("--manager-host HOST");
             options.here.clone()
         }
@@ -177,18 +179,18 @@ fn host(
         (None, Host::Named(host)) => (host.clone(), None),
         (None, named) => match (by_project, rest) {
             (Some(host), _) | (None, Some(host)) => (host, None),
-            (None, None) if *named == Host::Any => (manager.to_owned(), Some("any host would do")),
-            (None, None) => (manager.to_owned(), Some("no host is said anywhere")),
+            (None, None) if *named == Host::Any => (manager.to_owned(), Some("it may run on any host")),
+            (None, None) => (manager.to_owned(), Some("no host is specified")),
         },
     };
     if !is_name(&host) {
-        let message = format!("{} is on a host called \"{host}\"", container.name);
+        let message = format!("{} is on \"{host}\", which is not a valid host name", container.name);
         report.error(container.place, message).hint("letters, digits, - and .");
         return None;
     }
     let host = if is_local(&host) { manager.to_owned() } else { short(&host, &options.here) };
     if let Some(why) = guess.filter(|_| container.host == Host::Unsaid) {
-        let message = format!("{} is put on {host}: {why}", container.name);
+        let message = format!("{} is placed on {host}: {why}", container.name);
         report.warning(container.place, message).hint(format!("--host {}=HOST", container.name));
     }
     Some((host, guess))
@@ -259,16 +261,16 @@ fn placed(
         (of_project.and_then(|own| own.instance), of_project.map(|own| own.place))
         && own != instance
     {
-        let message =
-            format!("{name} is of instance {own} in the project; the tree has it in instance {instance}");
+        let message = format!(
+            "{name} belongs to instance {own} in the project, but the tree puts it in instance {instance}"
+        );
         report.warning(place, message);
     }
     let modifiers = container.modifiers.iter().chain(of_project.iter().flat_map(|own| &own.modifiers));
     let modifiers: Vec<&str> = modifiers.map(String::as_str).collect();
     if !modifiers.is_empty() {
-        let message =
-            format!("{name}: what {} means for its command is not known here", modifiers.join(", "));
-        report.warning(container.place, message).hint("a layer can say its `command`");
+        let message = format!("{name}: the effect of {} on its command is unknown", modifiers.join(", "));
+        report.warning(container.place, message).hint("set its `command` in a layer");
     }
     let (program, flags) = flags(report, container);
     let starts = work.starts(name);
@@ -313,14 +315,14 @@ fn lang(
     let of_components: BTreeSet<Lang> =
         work.in_container(&container.name).iter().filter_map(|component| component.lang).collect();
     let guess = match (of_project.and_then(|own| own.lang), of_components.first()) {
-        (Some(lang), _) => Some((lang, "the project says so")),
-        (None, Some(lang)) if of_components.len() == 1 => Some((*lang, "its components are")),
+        (Some(lang), _) => Some((lang, "as specified in the project")),
+        (None, Some(lang)) if of_components.len() == 1 => Some((*lang, "like its components")),
         _ => None,
     };
     let message = format!("{} has no ImplLang", container.name);
     match guess {
         Some((lang, why)) => {
-            report.warning(container.place, format!("{message}: taken to be {}, {why}", lang.word()));
+            report.warning(container.place, format!("{message}: assuming {}, {why}", lang.word()));
         }
         None => {
             report.error(container.place, message).hint("ImplLang=\"cpp\"").allowed("cpp, java, py");
@@ -344,12 +346,9 @@ fn flags(report: &mut Report, container: &Container) -> (Option<String>, Vec<Str
         }
     }
     if !rest.is_empty() {
-        let message = format!(
-            "{}: the Flags {} go to the end of its command as they are",
-            container.name,
-            rest.join(" ")
-        );
-        report.warning(container.place, message).hint("look whether its program knows them");
+        let message =
+            format!("{}: the Flags {} are appended to its command unchanged", container.name, rest.join(" "));
+        report.warning(container.place, message).hint("check that its program accepts them");
     }
     (program, rest)
 }
@@ -382,10 +381,11 @@ fn ports(
     let places = PLACES[usize::from(instance != 0)];
     if let Some(first) = all.get(places) {
         let message = format!(
-            "{host} has {} containers, and instance {instance} has ports for {places} on a host",
+            "{host} has {} containers, but instance {instance} has ports for {places} per host",
             all.len()
         );
-        let hint = if instance == 0 { "spread them: --host NAME=HOST" } else { "--instance 0 has 500" };
+        let hint =
+            if instance == 0 { "distribute them with --host NAME=HOST" } else { "--instance 0 has 500" };
         match deployment.container(&first.name) {
             Some(container) => report.error(container.place, message).hint(hint),
             None => report.placeless(Severity::Error, message).hint(hint),
@@ -418,14 +418,14 @@ fn warn_unknown(report: &mut Report, deployment: &Deployment) {
             && !container.contains('*')
             && named.insert(container)
         {
-            let message = format!("{} wants the container {container}, which has no record", component.name);
+            let message = format!("{} needs the container {container}, which has no record", component.name);
             report.warning(component.place, message).maybe_hint(near(container, &known));
         }
     }
     let components: BTreeSet<&str> =
         deployment.components.iter().map(|component| component.name.as_str()).collect();
     for name in deployment.manager.startup.iter().filter(|name| !components.contains(name.as_str())) {
-        let message = format!("the manager's Startup names {name}, which is no component");
+        let message = format!("the manager's Startup names {name}, which is not a component");
         report.placeless(Severity::Warning, message).maybe_hint(near(name, &components));
     }
     for own in deployment.project.iter().flat_map(|project| &project.containers) {

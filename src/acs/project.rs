@@ -75,7 +75,7 @@ fn numbered(report: &mut Report, attribute: Attribute<'_>, name: &str) -> Option
     let number = attribute.value.parse::<u8>().ok().filter(|number| *number <= 9);
     if number.is_none() {
         report
-            .error(attribute.span, format!("{name} is an instance, not \"{}\"", attribute.value))
+            .error(attribute.span, format!("{name} must be an instance number, not \"{}\"", attribute.value))
             .allowed("0 to 9");
     }
     number
@@ -105,7 +105,7 @@ fn lang(report: &mut Report, element: Element<'_, '_>) -> Option<Lang> {
     let lang = read::word(child.text());
     if lang.is_none() {
         report
-            .error(child.span(), format!("type is a language, not \"{}\"", child.text()))
+            .error(child.span(), format!("type must be a language, not \"{}\"", child.text()))
             .allowed("cpp, java, py");
     }
     lang
@@ -115,7 +115,10 @@ fn heap(report: &mut Report, element: Element<'_, '_>) -> Option<u32> {
     let child = element.child("heapSizeMB").filter(|child| !child.text().is_empty())?;
     let heap = child.text().parse().ok().filter(|heap| *heap > 0);
     if heap.is_none() {
-        report.error(child.span(), format!("heapSizeMB is a number of megabytes, not \"{}\"", child.text()));
+        report.error(
+            child.span(),
+            format!("heapSizeMB must be a number of megabytes, not \"{}\"", child.text()),
+        );
     }
     heap
 }
@@ -143,7 +146,7 @@ pub(super) fn definition(report: &mut Report, file: &File) -> Option<Definition>
                 && host.value != main
             {
                 let message =
-                    format!("{} on another host than the manager: the tree has it on {main}", service.name());
+                    format!("{} is not on the manager's host: the tree puts it on {main}", service.name());
                 report.warning(host.span, message);
             }
             if service.name() == "notification_service"

@@ -60,7 +60,8 @@ pub(super) fn database(report: &mut Report, input: &Input, deployment: &mut Depl
         }
     }
     if managers == 0 {
-        let message = "there is no MACI/Managers/Manager/Manager.xml; each container is asked every 30 s";
+        let message =
+            "MACI/Managers/Manager/Manager.xml does not exist; each container is checked every 30 s";
         report.placeless(crate::diagnostic::Severity::Warning, message);
     }
     twice(report, deployment);
@@ -97,7 +98,7 @@ fn is_called(report: &mut Report, root: Element<'_, '_>, names: &[&str]) -> bool
     let fits = names.contains(&root.name());
     if !fits {
         let message = format!("{} where {} is expected", root.name(), names.join(" or "));
-        report.error(root.span(), message).hint("another kind of record?");
+        report.error(root.span(), message).hint("check whether this is another kind of record");
     }
     fits
 }
@@ -121,7 +122,7 @@ fn ping(report: &mut Report, of: Element<'_, '_>, name: &str) -> Option<Duration
     if let Some(attribute) = of.get(name).filter(|_| time < Duration::from_secs(1)) {
         report.warning(
             attribute.span,
-            format!("{name} of {} s: ACS ignores what is below 1 s", attribute.value),
+            format!("{name} of {} s: ACS ignores values below 1 s", attribute.value),
         );
         return None;
     }
@@ -148,7 +149,7 @@ fn lang(report: &mut Report, of: Element<'_, '_>, name: &str) -> Option<Lang> {
     let lang = word(attribute.value);
     if lang.is_none() {
         report
-            .error(attribute.span, format!("{name} is a language, not \"{}\"", attribute.value))
+            .error(attribute.span, format!("{name} must be a language, not \"{}\"", attribute.value))
             .allowed("cpp, java, py");
     }
     lang
@@ -280,10 +281,10 @@ fn twice(report: &mut Report, deployment: &Deployment) {
     for component in deployment.components.iter().filter(|component| !component.is_wildcard()) {
         if let Some(other) = first.insert(&component.name, component.place) {
             let other = report.sources.place(other);
-            let message = format!("the component {} stands in two places", component.name);
+            let message = format!("the component {} is defined twice", component.name);
             report
                 .error(component.place, message)
-                .hint(format!("the other one: {}:{}", other.file, other.line));
+                .hint(format!("the other definition is at {}:{}", other.file, other.line));
         }
     }
 }

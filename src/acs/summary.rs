@@ -36,9 +36,13 @@ pub(super) fn text(deployment: &Deployment, placement: &Placement) -> String {
     list(&mut text, "started by the manager: ", &startup);
     let channels: Vec<String> =
         placement.channels.iter().map(|name| format!("{name}EventChannelFactory")).collect();
-    list(&mut text, "more notification services: ", &channels.iter().map(String::as_str).collect::<Vec<_>>());
+    list(
+        &mut text,
+        "additional notification services: ",
+        &channels.iter().map(String::as_str).collect::<Vec<_>>(),
+    );
     let seconds = deployment.manager.ping.as_secs_f64();
-    let _ = writeln!(text, "instance {}, containers are asked every {seconds} s", placement.instance);
+    let _ = writeln!(text, "instance {}, containers are checked every {seconds} s", placement.instance);
     for (host, containers) in &placement.hosts {
         let demand = containers.iter().filter(|container| container.on_demand).count();
         let services = if *host == placement.manager { "all services, " } else { "" };

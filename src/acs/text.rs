@@ -62,7 +62,7 @@ fn declared(bytes: &[u8]) -> Result<String, Undecodable> {
         Err(Undecodable {
             text: String::from_utf8_lossy(bytes).into_owned(),
             at,
-            message: format!("the encoding {name} is not read"),
+            message: format!("the encoding {name} is not supported"),
             hint: "UTF-8, ISO-8859-1, ISO-8859-15 or Windows-1252",
         })
     }
@@ -89,7 +89,7 @@ fn utf_8(bytes: &[u8]) -> Result<String, Undecodable> {
             text: String::from_utf8_lossy(bytes).into_owned(),
             at: error.valid_up_to(),
             message: format!("byte 0x{:02x} is not UTF-8", bytes[error.valid_up_to()]),
-            hint: "encoding=\"ISO-8859-1\" in the first line, if it is that",
+            hint: "if the file is in Latin-1, declare encoding=\"ISO-8859-1\" in the first line",
         }),
     }
 }
@@ -99,7 +99,7 @@ fn utf_16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, Undecodable>
     String::from_utf16(&units).map_err(|_| Undecodable {
         text: String::new(),
         at: 0,
-        message: "a byte order mark of UTF-16, and what follows is not UTF-16".to_owned(),
+        message: "the file starts with a UTF-16 byte order mark, but the rest is not UTF-16".to_owned(),
         hint: "save it as UTF-8",
     })
 }

@@ -48,17 +48,7 @@ fn title(placement: &Placement, host: &str, main: bool, containers: &[Placed]) -
         format!("ACS instance {instance} on {host}: {containers}; manager and services are on {manager}.")
     };
     format!(
-        "# {what}\n\
-         #\n\
-         # `woodward import acs-cdb` writes this file anew. Changes of this site belong beside it, in acs.d/*.toml: the same\n\
-         # format, children matched by `id`, later wins. For example acs.d/site.toml:\n\
-         #\n\
-         #   [vars]\n\
-         #   account = \"acs\"                 # who everything runs as\n\
-         #\n\
-         #   bash -lc 'env -u ACS_INSTANCE' | grep '^[A-Za-z_]*=' > /etc/acs/acs.env       once, as that user: freezes its profile\n\
-         #   woodward check acs.toml && woodward run acs.toml\n\
-         #\n"
+        "# {what}\n#\n# `woodward import acs-cdb` overwrites this file. Put local changes next to it, in acs.d/*.toml. These layers have the same\n# format; children are matched by `id`, and later files take precedence. For example, acs.d/site.toml:\n#\n#   [vars]\n#   account = \"acs\"                 # the user that all services run as\n#\n#   bash -lc 'env -u ACS_INSTANCE' | grep '^[A-Za-z_]*=' > /etc/acs/acs.env       run once as that user to save its environment\n#   woodward check acs.toml && woodward run acs.toml\n#\n"
     )
 }
 
@@ -89,7 +79,7 @@ fn root(placement: &Placement, host: &str, main: bool, containers: &[Placed]) ->
         let has =
             |line: &&str| !["description", "intensity", "period"].iter().any(|key| line.starts_with(key));
         for line in keys.lines().filter(has) {
-            text += &line.replace("; a crash restarts the service alone", "");
+            text += &line.replace("; a crash restarts only that service", "");
             text.push('\n');
             if line.starts_with("id ") {
                 text += &format!("description      = \"ACS instance ${{instance}} on {host}: containers\"\n");
@@ -193,8 +183,7 @@ fn groups(placement: &Placement, containers: &[Placed], main: bool) -> String {
         text += &group(placement, "containers-ifr", &after, &with);
     } else {
         text += &format!(
-            "# They find the manager on {} by themselves, again and again: who gives up is tried anew after a while.\n\
-             # They have no name in corbaloc, so their port is asked; one that hangs with its port open the manager finds out.\n\n",
+            "# The containers keep trying to reach the manager on {}. A container that gives up is retried after a while.\n# They have no corbaloc name, so their port is probed. The manager detects a container that hangs with its port open.\n\n",
             placement.manager
         );
         text += &group(placement, "containers", &[], &containers.iter().collect::<Vec<_>>());
@@ -269,10 +258,10 @@ fn stanza(placement: &Placement, container: &Placed) -> String {
         lines.push(("success_exit_status", "[143]".to_owned(), "Java at SIGTERM"));
     }
     if container.on_demand {
-        let why = "StartOnDemand: the manager has it started when a component is wanted";
+        let why = "StartOnDemand: the manager starts it when a component is requested";
         lines.push(("enabled", "false".to_owned(), why));
     } else if !container.permanent {
-        let why = "no component of it has to be there always: a calm end is final";
+        let why = "none of its components must always run, so it is not restarted after a normal exit";
         lines.push(("restart", "\"transient\"".to_owned(), why));
     }
     let width = lines.iter().map(|(key, ..)| key.len()).max().unwrap_or_default();
@@ -301,8 +290,8 @@ fn about(container: &Placed) -> String {
     }
     match &container.starts[..] {
         [] => {}
-        few @ ([_] | [_, _] | [_, _, _]) => parts.push(format!("{} from the beginning", few.join(" and "))),
-        many => parts.push(format!("{} of them from the beginning", many.len())),
+        few @ ([_] | [_, _] | [_, _, _]) => parts.push(format!("{} started at startup", few.join(" and "))),
+        many => parts.push(format!("{} of them started at startup", many.len())),
     }
     // Names of a database may hold anything, and a `${` in a tree would be a variable.
     parts.join(", ").replace("${", "$${")

@@ -93,10 +93,10 @@ fn damaged(report: &mut Report, file: FileId, text: &str, error: &Error) {
         Error::NodesLimitReached => at_end(report, &Exceeded(XML_NODES).to_string()),
         Error::NoRootNode => at_end(report, "the file has no element"),
         Error::UnclosedRootNode => at_end(report, "the file ends inside an element"),
-        Error::UnexpectedEndOfStream => at_end(report, "the file ends in the middle of something"),
+        Error::UnexpectedEndOfStream => at_end(report, "unexpected end of file"),
         Error::DuplicatedAttribute(name, _) => {
             let at = offset(text, error.pos());
-            report.error(span(file, at, at + name.len()), format!("the attribute {name} is there twice"));
+            report.error(span(file, at, at + name.len()), format!("the attribute {name} appears twice"));
         }
         Error::UnexpectedCloseTag(open, close, _) => {
             let at = offset(text, error.pos());
@@ -193,7 +193,7 @@ impl<'a, 'i> Element<'a, 'i> {
     pub fn warn_unknown(&self, report: &mut Report, attributes: &[&str], children: &[&str]) {
         self.strange_attributes(report, attributes);
         for child in self.children().filter(|child| !children.contains(&child.name())) {
-            let what = format!("the element {} in {} is unknown and not read", child.name(), self.name());
+            let what = format!("the element {} in {} is unknown and is ignored", child.name(), self.name());
             report.warning(child.span(), what).maybe_hint(near(child.name(), children));
         }
     }
@@ -201,7 +201,7 @@ impl<'a, 'i> Element<'a, 'i> {
     /// Warns of attributes that nobody knows.
     pub fn strange_attributes(&self, report: &mut Report, attributes: &[&str]) {
         for (name, attribute) in self.attributes().filter(|(name, _)| !attributes.contains(name)) {
-            let what = format!("the attribute {name} of {} is unknown and not read", self.name());
+            let what = format!("the attribute {name} of {} is unknown and is ignored", self.name());
             report.warning(attribute.span, what).maybe_hint(near(name, attributes));
         }
     }
@@ -213,7 +213,7 @@ impl<'a, 'i> Element<'a, 'i> {
             "true" | "1" => Some(true),
             "false" | "0" => Some(false),
             other => {
-                let message = format!("{name} is a boolean, not \"{other}\"");
+                let message = format!("{name} must be a boolean, not \"{other}\"");
                 report.error(attribute.span, message).allowed("true, false, 1, 0");
                 None
             }
@@ -229,7 +229,7 @@ impl<'a, 'i> Element<'a, 'i> {
             None => {
                 report.error(
                     attribute.span,
-                    format!("{name} is a number of seconds, not \"{}\"", attribute.value),
+                    format!("{name} must be a number of seconds, not \"{}\"", attribute.value),
                 );
                 None
             }

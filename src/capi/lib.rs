@@ -82,7 +82,7 @@ impl Host {
     }
 
     fn start(&self) -> Result<(), String> {
-        let builder = lock(&self.builder).take().ok_or("cannot start the tree: it was started before")?;
+        let builder = lock(&self.builder).take().ok_or("cannot start the tree: it was already started")?;
         self.steering.send_replace(Steering::Soon);
         let steering = self.steering.clone();
         let builder = builder.steered_by(move |control| drop(steering.send_replace(Steering::Yes(control))));
@@ -118,7 +118,7 @@ impl Host {
     }
 
     fn ask(&self, what: impl AsyncFnOnce(&Control) -> Result<(), Refused>) -> Result<(), String> {
-        let control = self.control().ok_or("the tree does not run")?;
+        let control = self.control().ok_or("the tree is not running")?;
         self.runtime.block_on(what(&control)).map_err(|error| error.to_string())
     }
 }
@@ -151,7 +151,7 @@ fn probe(
         let free = free.clone();
         Box::pin(async move {
             let free =
-                free.try_acquire_owned().map_err(|_| "it has not answered the last time".to_owned())?;
+                free.try_acquire_owned().map_err(|_| "the previous call has not returned".to_owned())?;
             let answer = tokio::task::spawn_blocking(move || {
                 let _free = free;
                 let Data(data) = { data };
@@ -160,7 +160,7 @@ fn probe(
             });
             match answer.await {
                 Ok(0) => Ok(()),
-                Ok(code) => Err(format!("answered {code}")),
+                Ok(code) => Err(format!("returned {code}")),
                 Err(error) => Err(error.to_string()),
             }
         })

@@ -63,7 +63,7 @@ pub fn routine(
 
 async fn run(context: Context, body: Body, data: Data, free: Arc<Semaphore>) -> Outcome {
     if free.available_permits() == 0 {
-        context.status("waits for its last run to return");
+        context.status("waiting for its previous run to return");
     }
     let free = tokio::select! {
         free = free.acquire_owned() => free?,

@@ -28,7 +28,9 @@ use crate::input::{self, limits};
 use crate::report::{self, Code, Failure};
 use crate::tree;
 
-/// Make trees of what others have written down
+/// Convert supervisord, Procfile, Compose or ACS configuration
+///
+/// To convert systemd units, use `woodward units import`.
 #[derive(clap::Args)]
 pub struct Args {
     #[command(subcommand)]
@@ -41,43 +43,50 @@ enum From {
     Supervisord(files::Supervisord),
     Procfile(files::Procfile),
     Compose(files::Compose),
+    /// Use `woodward units import` to convert systemd units
+    #[command(hide = true, aliases = ["unit", "units"])]
+    Systemd {
+        /// Ignored
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<String>,
+    },
 }
 
-/// Make trees of the configuration database of an ACS
+/// Convert an ACS configuration database to tree files
 ///
-/// One tree for each host, DIR/HOST/acs.toml: on the manager's host the
-/// services of ACS and its containers, elsewhere containers. Changes of a site
-/// belong in layers beside them, acs.d/*.toml: a tree that was changed by hand
-/// is not overwritten.
+/// Writes one tree for each host, DIR/HOST/acs.toml. The tree of the manager's
+/// host has the ACS services and that host's containers; the other trees have
+/// only containers. Put local changes in layers next to the tree, acs.d/*.toml.
+/// A tree that was edited manually is not overwritten.
 #[derive(clap::Args)]
 struct AcsCdb {
-    /// Directory with CDB in it (ACS_CDB), or CDB itself
+    /// The directory that contains CDB (ACS_CDB), or CDB itself
     cdb: PathBuf,
-    /// Project of the command centre: hosts and accounts
+    /// Command Center project that specifies hosts and users
     #[arg(long, value_name = "FILE")]
     project: Option<PathBuf>,
-    /// Definition of services, as the services daemon takes it
+    /// Service definitions in the ACS services daemon's format
     #[arg(long, value_name = "FILE")]
     services: Option<PathBuf>,
-    /// Instance; else the project's, else 0
+    /// ACS instance [default: from the project, or 0]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(0..=9))]
     instance: Option<u8>,
-    /// Host of manager and services; else the project's
+    /// Host of the manager and services [default: from the project]
     #[arg(long, value_name = "HOST")]
     manager_host: Option<String>,
-    /// Host of a container, or of all that have none
+    /// Host of one container, or of all containers that have no host
     #[arg(long = "host", value_name = "[CONTAINER=]HOST", value_parser = host)]
     hosts: Vec<(Option<String>, String)>,
-    /// Where trees go
+    /// Directory to write the trees to
     #[arg(short, long = "output", value_name = "DIR", required_unless_present = "dry_run")]
     output: Option<PathBuf>,
-    /// Write nothing; trees or differences on standard output
+    /// Print the trees or their differences without writing them
     #[arg(long)]
     dry_run: bool,
-    /// Write nothing; exit 1 if trees would change
+    /// Write nothing, and exit with 1 if a tree would change
     #[arg(long, requires = "output", conflicts_with = "dry_run")]
     check: bool,
-    /// Overwrite trees that were changed by hand, too
+    /// Also overwrite trees that were edited manually
     #[arg(long)]
     force: bool,
 }
@@ -92,6 +101,10 @@ pub fn run(args: Args) -> ExitCode {
         From::Supervisord(args) => files::supervisord(args),
         From::Procfile(args) => files::procfile(args),
         From::Compose(args) => files::compose(args),
+        From::Systemd { .. } => {
+            Err(Failure::new(Code::Usage, "cannot import systemd units with this command")
+                .hint("use `woodward units import`"))
+        }
     })
 }
 
@@ -101,7 +114,7 @@ fn host(text: &str) -> Result<(Option<String>, String), String> {
         Some((container, host)) => (Some(container.to_owned()), host),
         None => (None, text),
     };
-    if host.is_empty() { Err("no host".to_owned()) } else { Ok((container, host.to_owned())) }
+    if host.is_empty() { Err("the host is empty".to_owned()) } else { Ok((container, host.to_owned())) }
 }
 
 fn acs_cdb(args: &AcsCdb) -> Result<Code, Failure> {
@@ -140,9 +153,9 @@ fn acs_cdb(args: &AcsCdb) -> Result<Code, Failure> {
     }
     if let Some(file) = changes.by_hand.first().filter(|_| !args.force) {
         report::print(&text);
-        let message = format!("cannot write {}: it was changed by hand; nothing was written", file.display());
+        let message = format!("cannot write {}: it was edited manually; nothing was written", file.display());
         let layers = file.with_extension("d");
-        let hint = format!("move the changes to {}/site.toml, or --force", layers.display());
+        let hint = format!("move the changes to {}/site.toml, or use --force", layers.display());
         return Err(Failure::new(Code::Failed, message).hint(hint));
     }
     let trees = import.trees.iter().filter(|(host, text)| there.get(*host) != Some(*text));
@@ -165,9 +178,8 @@ fn with_layers<'a>(dir: &Path, hosts: impl Iterator<Item = &'a String>) -> Resul
             );
             let message =
                 format!("cannot plan {} with its layers: {}", file.display(), summary(&diagnostics));
-            return Err(
-                Failure::new(Code::Config, message).hint("the tree is written; its layers do not fit it")
-            );
+            return Err(Failure::new(Code::Config, message)
+                .hint("the tree was written; update its layers to match it"));
         }
     }
     Ok(Code::Done)
@@ -195,7 +207,7 @@ impl Changes {
             }
             let whose = match acs::hand(old) {
                 Hand::Import => "differs",
-                Hand::Changed => "was changed by hand, and differs",
+                Hand::Changed => "was edited manually, and differs",
                 Hand::Foreign => "was not written by an import, and differs",
             };
             changes.lines.push(format!("{name}: {whose}"));
@@ -308,7 +320,7 @@ fn maci(cdb: &Path) -> Result<PathBuf, Failure> {
     let candidates = [cdb.join("CDB/MACI"), cdb.join("MACI")].into_iter().chain(itself);
     candidates.into_iter().find(|dir| dir.is_dir()).ok_or_else(|| {
         let message = format!("cannot read {}: neither CDB/MACI nor MACI is in it", cdb.display());
-        Failure::usage(message).hint("the directory that ACS_CDB names")
+        Failure::usage(message).hint("give the directory that ACS_CDB points to")
     })
 }
 
@@ -330,7 +342,7 @@ impl Database {
         if self.directories.contains(&resolved) {
             return Err(Failure::new(
                 Code::Config,
-                format!("cannot read {}: a loop of links", dir.display()),
+                format!("cannot read {}: symbolic links form a loop", dir.display()),
             ));
         }
         self.directories.push(resolved);

@@ -26,7 +26,7 @@ fn utf16(bytes: &[u8], number: fn([u8; 2]) -> u16) -> Result<String, &'static st
     let (pairs, rest) = bytes.as_chunks::<2>();
     let units: Vec<u16> = pairs.iter().map(|pair| number(*pair)).collect();
     let text = String::from_utf16(&units).ok().filter(|_| rest.is_empty());
-    text.ok_or("it begins in UTF-16 and goes on in something else: save it as UTF-8")
+    text.ok_or("the file starts as UTF-16 but continues in another encoding: save it as UTF-8")
 }
 
 /// A text that [`to_bytes`] turns into these bytes.

@@ -11,7 +11,7 @@ const DAY: i64 = 86_400_000;
 /// moment, which differs between summer and winter. A span of time is so long ago, a time of day the last one that is past,
 /// a day its beginning.
 pub fn moment(text: &str, now: u64, zone: impl Fn(u64) -> i32) -> Result<u64, Misread> {
-    let wrong = || Misread::new(format!("\"{text}\" is no time"));
+    let wrong = || Misread::new(format!("\"{text}\" is not a time"));
     let here = zone(now);
     let now_local = i64::try_from(now).map_err(|_| wrong())? + i64::from(here) * 1000;
     let plain = text.trim().to_lowercase();

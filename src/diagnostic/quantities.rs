@@ -79,7 +79,7 @@ const DAY: u128 = 86_400_000 * MILLISECOND;
 
 /// `"250ms"`, `"10s"`, `"1m30s"`, `"1m 30s"`, `"1.5h"`, `"5min"`, `"2 days"`.
 pub fn duration(text: &str) -> Result<Duration, Misread> {
-    let wrong = || Misread::new(format!("\"{text}\" is no duration"));
+    let wrong = || Misread::new(format!("\"{text}\" is not a duration"));
     let mut rest = text.trim();
     if rest == "0" {
         return Ok(Duration::ZERO);
@@ -144,7 +144,7 @@ fn with_a_point<T>(text: &str, read: impl Fn(&str) -> Result<T, Misread>) -> Opt
 
 /// `"512K"`, `"10M"`, `"1.5G"`, `"64MB"`, `"1 GiB"`, or bytes. Each step is 1024, as for docker and systemd.
 pub fn size(text: &str) -> Result<u64, Misread> {
-    let wrong = || Misread::new(format!("\"{text}\" is no size")).instead(with_a_point(text, size));
+    let wrong = || Misread::new(format!("\"{text}\" is not a size")).instead(with_a_point(text, size));
     let (number, unit) = number(text.trim()).ok_or_else(wrong)?;
     let unit = unit.to_lowercase();
     let step = match unit.as_str() {
@@ -176,7 +176,7 @@ pub fn share(text: &str) -> Result<u8, Misread> {
     written.strip_suffix('%').and_then(read).ok_or_else(|| {
         let part = written.parse::<f64>().ok().filter(|part| *part > 0.0 && *part < 1.0);
         let percent = read(written).or(part.map(|part| (part * 100.0).round() as u8));
-        Misread::new(format!("\"{text}\" is no share")).instead(percent.map(|n| format!("{n}%")))
+        Misread::new(format!("\"{text}\" is not a percentage")).instead(percent.map(|n| format!("{n}%")))
     })
 }
 
@@ -190,7 +190,7 @@ pub fn percent(text: &str) -> Result<u64, Misread> {
         let bare = written.parse::<f64>().ok().filter(|n| *n > 0.0 && *n < 100_000.0);
         let meant = bare.map(|n| if n < 10.0 { (n * 100.0).round() as u64 } else { n.round() as u64 });
         let instead = meant.filter(fits).map(|n| format!("{n}%"));
-        Misread::new(format!("\"{text}\" is no share of a processor")).instead(instead)
+        Misread::new(format!("\"{text}\" is not a percentage of a CPU")).instead(instead)
     })
 }
 
@@ -199,7 +199,7 @@ pub fn octal(text: &str) -> Result<u32, Misread> {
     let written = text.trim();
     let digits = written.strip_prefix("0o").or_else(|| written.strip_prefix("0O")).unwrap_or(written);
     let number = u32::from_str_radix(digits, 8).ok().filter(|n| *n <= 0o777 && !digits.starts_with('+'));
-    number.ok_or_else(|| Misread::new(format!("\"{text}\" is no file mode mask")))
+    number.ok_or_else(|| Misread::new(format!("\"{text}\" is not a file mode mask")))
 }
 
 /// An exit code.
@@ -208,7 +208,7 @@ pub fn exit_code(number: i64) -> Result<Status, String> {
         .ok()
         .filter(|n| (0..=255).contains(n))
         .map(Status::Code)
-        .ok_or_else(|| format!("{number} is no exit code"))
+        .ok_or_else(|| format!("{number} is not an exit code"))
 }
 
 /// A resource limit: `"infinity"`, `"soft:hard"`, a number or a size.
@@ -224,7 +224,7 @@ pub fn rlimit(text: &str) -> Result<(u64, u64), Misread> {
             let instead = text.split_once(':').map(|(soft, hard)| format!("{}:{}", hard.trim(), soft.trim()));
             Err(Misread::new(format!("\"{text}\": the soft limit is above the hard one")).instead(instead))
         }
-        _ => Err(Misread::new(format!("\"{text}\" is no limit"))),
+        _ => Err(Misread::new(format!("\"{text}\" is not a resource limit"))),
     }
 }
 

@@ -394,7 +394,7 @@ impl Planner {
                 made.restart != Restart::Permanent && of.is.flags.auto_shutdown != AutoShutdown::Never;
             if made.significant && !can_end {
                 return wrong(format!(
-                    "{:?} is significant, but permanent or without an auto_shutdown",
+                    "{:?} is significant, but it is permanent or its supervisor has no auto_shutdown",
                     made.id
                 ));
             }
@@ -412,10 +412,10 @@ impl Planner {
         }
         let unknown = |id: &&str| !children.iter().any(|child| *child.id == **id);
         if let Some(id) = children.iter().flat_map(|child| &child.after).map(|id| &**id).find(unknown) {
-            return wrong(format!("no child is called {id:?}, but another one is after it"));
+            return wrong(format!("a child is after {id:?}, which does not exist"));
         }
         if outline::is_cyclic(&children) {
-            return wrong("its children are after each other in a circle".to_owned());
+            return wrong("its children have a dependency cycle".to_owned());
         }
         let ordered = children.iter().any(|child| !child.after.is_empty());
         let order = if ordered { Order::Dependencies } else { of.is.flags.order };
@@ -448,7 +448,8 @@ impl Planner {
     fn worker(&mut self, path: String, description: &Option<String>, work: &Work) -> spec::Kind {
         let Work { plan, mut worker, checks } = work.clone();
         worker.ready.probe = plan.ready.is_some() || !plan.after_ready.is_empty();
-        worker.key = Key(u32::try_from(self.workers.len()).expect("a tree has fewer workers"));
+        worker.key =
+            Key(u32::try_from(self.workers.len()).expect("the tree has too many services and tasks"));
         let named = checks.into_iter().map(|(name, ask)| (format!("{path}{name}"), ask));
         self.branch.checks.extend(named);
         self.workers.push(WorkerPlan { path, description: description.clone(), ..plan });
@@ -466,7 +467,7 @@ fn name(id: &str, path: &str) -> Result<(), BuildError> {
     match !id.is_empty() && id.chars().all(allowed) {
         true => Ok(()),
         false => {
-            let why = format!("{id:?} is no id; allowed: letters, digits and _.:@-");
+            let why = format!("{id:?} is not a valid id; allowed: letters, digits and _.:@-");
             Err(BuildError { path: path.to_owned(), why })
         }
     }

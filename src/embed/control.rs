@@ -129,7 +129,7 @@ impl Control {
     /// There is no such child, or it is the tree itself.
     pub async fn remove_child(&self, path: &str) -> Result<(), Refused> {
         let Some((above, id)) = path.rsplit_once('/') else {
-            let why = "it is the tree; stop that".to_owned();
+            let why = "it is the root; stop the tree instead".to_owned();
             return Err(Refused { verb: "remove", path: path.to_owned(), why });
         };
         self.ask("remove", path, above, Verb::TerminateChild(id.into())).await?;

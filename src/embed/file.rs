@@ -39,27 +39,34 @@ pub(super) fn fill(plan: &Plan, bodies: Vec<(String, Body)>, tasks: &mut Tasks) 
         let is_it = |path: &&str| *path == child || path.rsplit('/').next() == Some(&child);
         let found: Vec<&str> = paths().filter(is_it).collect();
         match found[..] {
-            [path] if tasks.has(path) => return error(path, "the program has two tasks for it".to_owned()),
+            [path] if tasks.has(path) => {
+                return error(path, "the program defines two tasks for it".to_owned());
+            }
             [path] => tasks.add(path, body),
             [] => {
                 let all: Vec<&str> = paths().collect();
                 let all = if all.is_empty() {
-                    "it has none".to_owned()
+                    "the tree has no tasks".to_owned()
                 } else {
-                    format!("it has {}", all.join(", "))
+                    format!("the tree has {}", all.join(", "))
                 };
                 return error(
                     &plan.tree.id,
-                    format!("the program has a task {child:?}, the tree has not; {all}"),
+                    format!("the program defines a task {child:?} that is not in the tree; {all}"),
                 );
             }
-            _ => return error(&plan.tree.id, format!("{child:?} is {}: name one", found.join(" and "))),
+            _ => {
+                return error(
+                    &plan.tree.id,
+                    format!("{child:?} matches {}: give the full path", found.join(" and ")),
+                );
+            }
         }
     }
     let missing: Vec<&str> = paths().filter(|path| !tasks.has(path)).collect();
     match missing[..] {
         [] => Ok(()),
-        [path] => error(path, "it is a task, and the program has none for it".to_owned()),
-        _ => error(&plan.tree.id, format!("the program has no tasks for {}", missing.join(", "))),
+        [path] => error(path, "it is a task, but the program does not define it".to_owned()),
+        _ => error(&plan.tree.id, format!("the program defines no tasks for {}", missing.join(", "))),
     }
 }

@@ -65,7 +65,7 @@ pub enum StartError {
         why: String,
     },
     /// Another program has the directory of the run state.
-    #[error("cannot use {}: another program has it, and its services", .0.display())]
+    #[error("cannot use {}: another program is using it and supervises its services", .0.display())]
     Taken(PathBuf),
     /// Everything else.
     #[error("cannot {what}: {source}")]
@@ -79,7 +79,7 @@ pub enum StartError {
 
 /// The kernel is gone: how the tree ended is not known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("cannot tell how the tree ended: its kernel has failed")]
+#[error("cannot determine how the tree stopped: its dispatcher failed")]
 pub struct Lost;
 
 /// A tree that runs; [`Control`] has what can be asked of it. Dropped, it is told to stop, but nobody waits for that: better
@@ -114,7 +114,7 @@ pub(super) async fn start(mut builder: Builder) -> Result<Running, StartError> {
     });
     thread.map_err(failed("start a thread"))?;
     let Begun { handle, known, kept } =
-        begins.await.map_err(|_| failed("start the kernel")(io::Error::other("it has failed")))??;
+        begins.await.map_err(|_| failed("start the dispatcher")(io::Error::other("it has failed")))??;
     let control = Control { handle, life };
     if let Some(steers) = steers {
         steers(control.clone());
@@ -122,7 +122,7 @@ pub(super) async fn start(mut builder: Builder) -> Result<Running, StartError> {
     let running = Running { control, end: None, ended, needed: Some(needed), gone };
     match running.first_start(&root, known).await {
         Ok(()) => {
-            kept.iter().try_for_each(Kept::write).map_err(failed("keep what runs"))?;
+            kept.iter().try_for_each(Kept::write).map_err(failed("save the run state"))?;
             Ok(running)
         }
         Err(error) => {
@@ -162,7 +162,7 @@ fn host(
 ) {
     let outlives = prepared.places.outlives;
     let directory = Directory::open(prepared.places.directory.as_deref())
-        .map_err(failed("make the directory of the run state"));
+        .map_err(failed("create the directory of the run state"));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let (directory, runtime) = match (directory, runtime.map_err(failed("start a runtime"))) {
         (Ok(directory), Ok(runtime)) => (directory, runtime),
@@ -220,7 +220,8 @@ impl Hosted {
             false => failed("reach the keeper")(error),
         })?;
         let record_places = Places { console: places.console, ..Places::new(state.clone(), places.history) };
-        let record = Record::open(record_places, Some(os.clone())).map_err(failed("keep records"))?;
+        let record =
+            Record::open(record_places, Some(os.clone())).map_err(failed("open the history and logs"))?;
         let known = record.facts("").last().map_or(0, |fact| fact.seq);
         let notify = NotifyServer::open(&os, &state.join("notify"), |_| ());
         let notify = notify.map_err(failed("listen for sd_notify"))?;
@@ -232,7 +233,7 @@ impl Hosted {
         };
         let (applied, kept) = match places.outlives {
             true => {
-                let (applied, kept) = kept::compare(state, &plan).map_err(failed("keep what runs"))?;
+                let (applied, kept) = kept::compare(state, &plan).map_err(failed("save the run state"))?;
                 (applied, Some(kept))
             }
             false => Default::default(),

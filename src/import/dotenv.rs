@@ -38,7 +38,7 @@ pub fn read(text: &str, environment: &BTreeMap<String, String>) -> Result<Vec<Va
         let has_colon = line[name.len()..].starts_with(':');
         let name = name.trim();
         if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c)) {
-            return Err(wrong("no name of a variable before `=`"));
+            return Err(wrong("no variable name before `=`"));
         }
         let fill = |text: &str| interpolation::fill(text, &known, &mut Vec::new()).map_err(|why| wrong(&why));
         let (value, is_same) = match value.chars().next() {

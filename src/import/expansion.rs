@@ -16,7 +16,7 @@ pub fn percent(text: &str, value: &mut dyn FnMut(&str) -> Option<String>) -> Res
             rest = after;
             continue;
         }
-        let bad = || "a single % is no value: %% is one".to_owned();
+        let bad = || "a single % is not allowed: use %% for a percent sign".to_owned();
         let (name, after) = rest.strip_prefix('(').and_then(|rest| rest.split_once(')')).ok_or_else(bad)?;
         let end = after.find(|c: char| c.is_ascii_alphabetic()).ok_or_else(bad)?;
         let (format, kind) = (&after[..end], &after[end..=end]);

@@ -68,9 +68,8 @@ pub fn read(name: &str, file: usize, text: &str, sections: &mut Vec<Section>, wr
             }));
         } else if let Some(section) = section {
             let Some((name, value)) = value.split_once(['=', ':']) else {
-                wrong.push(format!(
-                    "{place}: neither a section, nor KEY=VALUE, nor further in than the line before"
-                ));
+                wrong
+                    .push(format!("{place}: expected a section, KEY=VALUE or an indented continuation line"));
                 continue;
             };
             let name = name.trim().to_lowercase();
@@ -78,7 +77,7 @@ pub fn read(name: &str, file: usize, text: &str, sections: &mut Vec<Section>, wr
             sections[section].keys.insert(name.clone(), entry);
             key = Some(name);
         } else {
-            wrong.push(format!("{place}: no section begins before this line"));
+            wrong.push(format!("{place}: this line comes before the first section"));
             return;
         }
     }

@@ -67,7 +67,7 @@ fn plain(name: &str, known: &BTreeMap<String, String>, missing: &mut Vec<String>
 fn braced(text: &str, known: &BTreeMap<String, String>, missing: &mut Vec<String>) -> Result<String, String> {
     let (name, rest) = text.split_at(name(text));
     if name.is_empty() {
-        return Err(format!("`${{{text}}}`: no name of a variable"));
+        return Err(format!("`${{{text}}}`: no variable name"));
     }
     if rest.is_empty() {
         return Ok(plain(name, known, missing));
@@ -83,7 +83,7 @@ fn braced(text: &str, known: &BTreeMap<String, String>, missing: &mut Vec<String
         (Some('+'), Some(_)) => fill(word, known, missing),
         (Some('+'), None) => Ok(String::new()),
         (Some('?'), None) => Err(format!("{name} must be set: {word}")),
-        _ => Err(format!("`${{{text}}}`: neither `-`, `?` nor `+` behind the name")),
+        _ => Err(format!("`${{{text}}}`: expected `-`, `?` or `+` after the name")),
     }
 }
 

@@ -43,7 +43,7 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
             _ => out.left.push(Remark {
                 place,
                 what: super::short(line),
-                why: "not NAME: COMMAND; foreman passes it over".into(),
+                why: "not NAME: COMMAND; foreman ignores it".into(),
             }),
         }
     }
@@ -53,14 +53,14 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
     types.retain(|(name, _)| names.insert(name.clone()));
     types.reverse();
     if types.is_empty() {
-        wrong.push(format!("{shown}: there is no NAME: COMMAND in it"));
+        wrong.push(format!("{shown}: the file has no NAME: COMMAND line"));
     }
     let directory = asked.directory();
     let stem = || directory.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
     let mut root = Node { id: id(&asked.id.clone().unwrap_or_else(stem)), ..Node::default() };
     root.comments = vec![format!(
-        "Made of a Procfile by `woodward import procfile`.{}",
-        if out.left.is_empty() { "" } else { " Lines that begin with \"left:\" were not taken over." }
+        "Generated from a Procfile by `woodward import procfile`.{}",
+        if out.left.is_empty() { "" } else { " Lines that begin with \"left:\" were not imported." }
     )];
     root.comments.extend(out.left.iter().map(|left| super::comment(&left.place, &left.what, &left.why)));
     let variables = variables(asked, foreman, &mut root, &mut out, &mut wrong);
@@ -80,7 +80,7 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
             out.notes.push(Remark {
                 place: shown.clone(),
                 what: name.clone(),
-                why: "none of it in the formation".into(),
+                why: "the formation has no instance of it".into(),
             });
         }
         for number in 1..=count {
@@ -89,7 +89,7 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
             node.set("command", list(words(command)));
             if name == "release" {
                 node.set("kind", string("oneshot"));
-                let why = "Heroku runs it once for a release, so it is a oneshot";
+                let why = "Heroku runs it once per release, so it is a one-shot";
                 out.notes.push(Remark { place: shown.clone(), what: name.clone(), why: why.into() });
             }
             let port = first + 100 * at as u32 + number - 1;
@@ -140,7 +140,7 @@ fn variables(
         let pairs = all.iter().filter(|(name, _)| *name != "PORT").map(|(name, value)| (name, string(value)));
         root.set("environment", table(pairs));
         let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
-        let why = "a tree would read some of it differently, so its values stand in the tree: mind who may read that";
+        let why = "woodward would parse parts of the file differently, so its values were copied into the tree: check who can read the tree file";
         out.notes.push(Remark { place: names.join(", "), what: String::new(), why: why.into() });
     }
     all
@@ -160,7 +160,7 @@ fn formation(text: &str, types: &[(String, &str)]) -> Result<BTreeMap<String, u3
                 counts.insert(name.to_owned(), count);
             }
             Some((name, _)) => return Err(format!("--formation {pair}: there is no {name} in the Procfile")),
-            None => return Err(format!("--formation {pair}: not NAME=COUNT, up to 100")),
+            None => return Err(format!("--formation {pair}: expected NAME=COUNT, with a count up to 100")),
         }
     }
     Ok(types.iter().map(|(name, _)| (name.clone(), counts.get(name).copied().unwrap_or(all))).collect())

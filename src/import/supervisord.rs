@@ -19,10 +19,10 @@ use crate::units::read::import::text::{Node, string, table};
 
 /// Sections that are about supervisord's own ways in, and what woodward has instead.
 const OWN: &[(&str, &str)] = &[
-    ("unix_http_server", "woodward has a socket of its own"),
-    ("supervisorctl", "`woodward status`, `start`, `stop`, `logs` find the daemon by themselves"),
-    ("rpcinterface:supervisor", "woodward answers on its socket"),
-    ("include", "the files are read"),
+    ("unix_http_server", "woodward has its own control socket"),
+    ("supervisorctl", "`woodward status`, `start`, `stop` and `logs` find the daemon automatically"),
+    ("rpcinterface:supervisor", "woodward serves its API on its control socket"),
+    ("include", "the included files were read"),
 ];
 
 /// Keys of `[supervisord]` that are about itself.
@@ -220,7 +220,7 @@ impl Reader<'_> {
             None => text,
         };
         read(text.trim()).unwrap_or_else(|| {
-            self.refuse(&entry.place, format!("{key}={}: not a value for it", short(&entry.value)));
+            self.refuse(&entry.place, format!("{key}={}: invalid value", short(&entry.value)));
             default
         })
     }
@@ -249,13 +249,13 @@ impl Reader<'_> {
         let id = asked.id.clone().unwrap_or(stem);
         let mut root = Node { id: crate::units::read::import::text::id(&id), ..Node::default() };
         root.comments = vec![
-            "Made of a supervisord.conf by `woodward import supervisord`. Lines that begin with \"left:\" were not taken over."
+            "Generated from a supervisord.conf by `woodward import supervisord`. Lines that begin with \"left:\" were not imported."
                 .to_owned(),
         ];
         self.itself(&mut root);
         let mut children = self.children(&mut root);
         if children.is_empty() && self.wrong.is_empty() {
-            self.refuse(&asked.file.display().to_string(), "there is no [program:...] in it");
+            self.refuse(&asked.file.display().to_string(), "the file has no [program:...] section");
         }
         children.sort_by_key(|(priority, _)| *priority);
         let mut ids = Ids::default();
@@ -364,24 +364,19 @@ impl Reader<'_> {
                     }
                 }
                 "eventlistener" => {
-                    let why = "an event listener talks supervisord's protocol; `woodward events --follow --json` tells the same";
+                    let why = "event listeners use supervisord's protocol; use `woodward events --follow --json` instead";
                     self.leave(root, &section.place, &whole, why);
                 }
                 "fcgi-program" => {
-                    let why = "its socket would be its standard input; `listen` hands sockets over from descriptor 3 on";
+                    let why = "supervisord passes the socket as standard input; `listen` passes sockets as descriptors 3 and up";
                     self.leave(root, &section.place, &whole, why);
                 }
                 "inet_http_server" => {
-                    self.leave(
-                        root,
-                        &section.place,
-                        &whole,
-                        "woodward has a local socket, and no page on the network",
-                    );
+                    self.leave(root, &section.place, &whole, "woodward is controlled through a local socket");
                 }
                 "group" | "supervisord" | "DEFAULT" => {}
                 _ if OWN.iter().any(|(own, _)| *own == section.name) => {}
-                _ => self.leave(root, &section.place, &whole, "it is for supervisord itself"),
+                _ => self.leave(root, &section.place, &whole, "it configures supervisord itself"),
             }
         }
         children

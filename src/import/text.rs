@@ -25,7 +25,7 @@ fn utf_8(bytes: &[u8]) -> Result<String, String> {
     let line = |at: usize| bytes[..at].iter().filter(|byte| **byte == b'\n').count() + 1;
     if let Some(at) = bytes.iter().position(|byte| *byte == 0) {
         return Err(format!(
-            "line {}: a zero byte: it is no text, or UTF-16 without a byte order mark",
+            "line {}: found a zero byte: the file is binary, or UTF-16 without a byte order mark",
             line(at)
         ));
     }
@@ -45,7 +45,7 @@ fn utf_8(bytes: &[u8]) -> Result<String, String> {
 fn utf_16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
     let units: Vec<u16> = bytes.chunks(2).map(|two| unit([two[0], *two.get(1).unwrap_or(&0)])).collect();
     String::from_utf16(&units)
-        .map_err(|_| "it begins with a byte order mark of UTF-16, and what follows is not UTF-16".to_owned())
+        .map_err(|_| "the file starts with a UTF-16 byte order mark, but the rest is not UTF-16".to_owned())
 }
 
 #[cfg(test)]

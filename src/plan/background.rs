@@ -35,7 +35,7 @@ const DAEMONS: &[Daemon] = &[
     daemon("catalina.sh", &["start"], &[], "catalina.sh run"),
     daemon("chronyd", &[], &["-n", "-d", "-q", "-Q", "-p"], "chronyd -n"),
     daemon("cron", &[], &["-f"], "cron -f"),
-    daemon("crond", &[], &["-n", "-f"], "crond -n, of busybox crond -f"),
+    daemon("crond", &[], &["-n", "-f"], "crond -n, or crond -f with busybox"),
     daemon("dnsmasq", &[], &["-k", "--keep-in-foreground", "-d", "--no-daemon", "--test"], "dnsmasq -k"),
     daemon("exim", &["-bd"], &[], "exim -bdf"),
     daemon("exim4", &["-bd"], &[], "exim4 -bdf"),
@@ -67,12 +67,13 @@ pub fn instead(command: &[String]) -> Option<&'static str> {
         let script =
             arguments.iter().skip_while(|word| !(word.starts_with('-') && word.ends_with('c'))).nth(1)?;
         let last = script.trim_end();
-        return (last.ends_with('&') && !last.ends_with("&&")).then_some("the same without the last &");
+        return (last.ends_with('&') && !last.ends_with("&&"))
+            .then_some("the same command without the final &");
     }
     match name {
         "nginx" => return nginx(arguments).then_some("nginx -g 'daemon off;'"),
         "redis-server" | "valkey-server" => {
-            return redis(arguments).then_some("the same with --daemonize no");
+            return redis(arguments).then_some("the same command with --daemonize no");
         }
         _ => {}
     }

@@ -37,7 +37,7 @@ pub fn at(plan: &Plan, path: &str) -> Result<Plan, CutError> {
         Some((root, Kind::Supervisor(_))) => plan.tree.root = root,
         Some((_, Kind::Worker(_))) => {
             let instead = path.rsplit_once('/').map(|(above, _)| above.to_owned());
-            return Err(CutError { path: path.to_owned(), why: "it is no supervisor", instead });
+            return Err(CutError { path: path.to_owned(), why: "it is not a supervisor", instead });
         }
         None => return Err(unknown(&plan, path)),
     }

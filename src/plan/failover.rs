@@ -103,25 +103,23 @@ impl Failover {
             let members = if site.members == 1 { "one member" } else { "two members" };
             let members = if site.members == 0 { "no member" } else { members };
             splits.push(format!(
-                "the death of one etcd member is the end of the register: the setting `etcd` names {members}, not three"
+                "the failure of one etcd member makes etcd unavailable: the setting `etcd` names {members}, not three"
             ));
         }
         if !fenced && !guarded {
             splits.push(
-                "a node that was frozen wakes up and writes before its keeper has run: needs a `woodward guard` in the \
-                 tree, or fencing = { policy = \"required\" } for every node"
+                "a frozen node can resume and write before its keeper stops it: add a `woodward guard` to the tree, or set fencing = { policy = \"required\" } for every node"
                     .to_owned(),
             );
         }
         if !fenced && !site.watchdog {
             splits.push(
-                "a keeper that is stopped while its daemon is dead ends nothing: needs the setting `watchdog_device`, or \
-                 fencing = { policy = \"required\" } for every node"
+                "if the keeper is suspended while the daemon is dead, nothing stops the services: set `watchdog_device`, or set fencing = { policy = \"required\" } for every node"
                     .to_owned(),
             );
         } else if !fenced && self.timing.wait.saturating_sub(self.timing.hold) < Duration::from_secs(1) {
             splits.push(
-                "a watchdog counts whole seconds and bites too late: `wait` must be a second longer than `hold`".to_owned(),
+                "a watchdog counts whole seconds and would fire too late: `wait` must be a second longer than `hold`".to_owned(),
             );
         }
         splits

@@ -62,7 +62,7 @@ pub static LIMITS: [Limit; 6] = {
         v1: &'static [&'static str],
     ) -> Limit {
         let needs = match controller {
-            Controller::Io => "; the disk scheduler BFQ would",
+            Controller::Io => "; the BFQ disk scheduler supports it",
             _ => "",
         };
         Limit { key, controller, v2, v1, needs }

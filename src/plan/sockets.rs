@@ -61,17 +61,18 @@ impl Listen {
 impl Address {
     /// `host:port` as an address: the host is an address, `localhost`, or `*` or nothing for all.
     pub fn parse(text: &str) -> Result<SocketAddr, String> {
-        let (host, port) = text.rsplit_once(':').ok_or_else(|| format!("\"{text}\" is no host:port"))?;
+        let (host, port) =
+            text.rsplit_once(':').ok_or_else(|| format!("\"{text}\" is not of the form host:port"))?;
         let number = port.parse::<u16>().ok().filter(|port| *port > 0);
-        let port = number.ok_or_else(|| format!("\"{port}\" is no port"))?;
+        let port = number.ok_or_else(|| format!("\"{port}\" is not a port"))?;
         let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
         let ip: IpAddr = match (host, bare) {
             ("" | "*", _) => Ipv6Addr::UNSPECIFIED.into(),
             ("localhost", _) => Ipv4Addr::LOCALHOST.into(),
             (_, Some(bare)) => {
-                bare.parse::<Ipv6Addr>().map_err(|_| format!("\"{host}\" is no address"))?.into()
+                bare.parse::<Ipv6Addr>().map_err(|_| format!("\"{host}\" is not an address"))?.into()
             }
-            _ => host.parse::<Ipv4Addr>().map_err(|_| format!("\"{host}\" is no address"))?.into(),
+            _ => host.parse::<Ipv4Addr>().map_err(|_| format!("\"{host}\" is not an address"))?.into(),
         };
         Ok(SocketAddr::new(ip, port))
     }

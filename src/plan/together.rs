@@ -16,7 +16,7 @@ pub fn contradictions(plans: &[Plan]) -> Vec<String> {
             let (a, b) = (&first.group.name, &second.group.name);
             if first.timing != second.timing {
                 wrong.push(format!(
-                    "{a} has the timing {} and {b} {}: a node has one",
+                    "{a} has the timing {} and {b} has {}: all groups on a node must use the same timing",
                     timing(first),
                     timing(second)
                 ));
@@ -39,7 +39,7 @@ pub fn contradictions(plans: &[Plan]) -> Vec<String> {
         for one in &together {
             for other in together.iter().filter(|other| one.group.apart.contains(&other.group.name)) {
                 wrong.push(format!(
-                    "{} must be apart from {}, and `with` wants both on one node",
+                    "{} must be apart from {}, but `with` requires both on one node",
                     one.group.name, other.group.name
                 ));
             }
@@ -50,7 +50,7 @@ pub fn contradictions(plans: &[Plan]) -> Vec<String> {
         if !first.group.nodes.iter().any(|node| shared(&node)) {
             let names: Vec<&str> = together.iter().map(|one| &*one.group.name).collect();
             wrong.push(format!(
-                "{} are to be together, and no node is in all their `nodes`",
+                "{} must run together, but their `nodes` have no node in common",
                 names.join(", ")
             ));
         }

@@ -17,15 +17,15 @@ pub fn tcp(text: &str) -> Result<String, Misread> {
     }
     if text.contains('/') {
         let url = if text.contains("://") { text.to_owned() } else { format!("http://{text}") };
-        return Err(wrong("is more than an address").instead(http(&url).ok()).under("http"));
+        return Err(wrong("is a URL, not a host and port").instead(http(&url).ok()).under("http"));
     }
     let (host, port) = text.rsplit_once(':').unwrap_or(("", text));
     if !is_port(port) {
-        return Err(wrong("names no port from 1 to 65535"));
+        return Err(wrong("has no port from 1 to 65535"));
     }
     match host {
         "" | "*" => Ok(format!("127.0.0.1:{port}")),
-        _ if host.contains(char::is_whitespace) => Err(wrong("has a blank in it")),
+        _ if host.contains(char::is_whitespace) => Err(wrong("contains whitespace")),
         _ if is_host(host) => Ok(text.to_owned()),
         _ if is_host(&format!("[{host}]")) => Ok(format!("[{host}]:{port}")),
         _ => Err(wrong("has no valid host name or address")),
@@ -50,7 +50,7 @@ pub fn http(text: &str) -> Result<String, Misread> {
         let (host, _) = parts(rest);
         let address = if has_port(&host) { host } else { format!("{host}:443") };
         let address = tcp(&address).ok().filter(|_| !rest.starts_with(['/', ':']));
-        return Err(wrong("cannot be asked: only http is spoken here").instead(address).under("tcp"));
+        return Err(wrong("cannot be probed: only plain http is supported").instead(address).under("tcp"));
     }
     let Some(rest) = text.strip_prefix("http://") else {
         if !text.contains("://") && !text.starts_with('/') && has_port(&parts(text).0) {
@@ -95,7 +95,7 @@ pub fn corbaloc(text: &str) -> Result<String, Misread> {
     let hosts = text.strip_prefix("corbaloc:").and_then(|rest| rest.split_once('/')).map(|(hosts, _)| hosts);
     match hosts {
         Some(hosts) if !hosts.trim_matches(':').is_empty() => Ok(text.to_owned()),
-        _ => Err(Misread::new(format!("\"{text}\" names no host and object"))),
+        _ => Err(Misread::new(format!("\"{text}\" does not name a host and an object"))),
     }
 }
 

@@ -65,8 +65,10 @@ pub fn supervisor(
         && made.iter().all(|made| made.child.after.is_empty())
     {
         let span = settings.span("strategy").unwrap_or(written.span);
-        report
-            .warning(span, format!("rest_for_one in {path} drags nobody along: no child is `after` another"));
+        report.warning(
+            span,
+            format!("rest_for_one in {path} restarts no siblings: no child is `after` another"),
+        );
     }
     let own = match settings.get("shutdown") {
         Some(Typed::Duration(own)) => Some(*own),
@@ -78,7 +80,7 @@ pub fn supervisor(
         && spec.order == Order::Listed
     {
         let message = format!(
-            "the children of {path} may take {} to stop, {path} itself has {}",
+            "the children of {path} may take {} to stop, but {path} itself is allowed only {}",
             durations::show(sum),
             durations::show(own)
         );
@@ -103,7 +105,7 @@ fn limit(spec: &spec::Supervisor, made: &Made, otp: bool) -> Option<String> {
     if patience.never() {
         let (crashes, period) = (patience.intensity + 1, durations::show(patience.period));
         return Some(format!(
-            "would never {end}: delays spread {crashes} crashes over {after}, the limit counts {period}"
+            "would never {end}: backoff spreads {crashes} crashes over {after}, but the restart limit's period is {period}"
         ));
     }
     let hasty = !otp && patience.intensity > 0 && patience.gives_up_after < Duration::from_secs(1);
@@ -122,10 +124,11 @@ pub fn worker(report: &mut Report, own: &Table, settings: &Settings, plan: &Work
     {
         let script = plan.command.get(2).map_or("", String::as_str);
         if !script.split([';', '&', '|', '\n']).any(|command| command.trim_start().starts_with("exec ")) {
-            let message = format!("the shell of {} does not pass signals on to what it runs", plan.path);
+            let message =
+                format!("the shell of {} does not forward signals to the command it runs", plan.path);
             report
                 .warning(span, message)
-                .hint("write `exec` in front of the last command, or stop.kill = \"group\"");
+                .hint("put `exec` in front of the last command, or set stop.kill = \"group\"");
         }
     }
     let listed = own.get("command").and_then(Value::list).unwrap_or_default();
@@ -135,16 +138,16 @@ pub fn worker(report: &mut Report, own: &Table, settings: &Settings, plan: &Work
     if let Some(element) = listed.iter().find(dollar).filter(|_| !shell) {
         let text = element.text().unwrap_or_default();
         report
-            .warning(element.span, format!("{text} arrives as it is: there is no shell"))
-            .hint("${env.NAME} takes a variable of woodward's environment");
+            .warning(element.span, format!("{text} is passed literally: the command does not run in a shell"))
+            .hint("use ${env.NAME} for a variable from woodward's environment");
     }
     let ends_all = plan.stop.kill != KillMode::Process;
     if let Some(instead) = background::instead(&plan.command).filter(|_| ends_all && plan.unit.is_none()) {
         let message = format!(
-            "{program} goes into the background, where it is killed as soon as {} has ended",
+            "{program} goes into the background, where it is killed as soon as the main process of {} exits",
             plan.path
         );
-        report.warning(span, message).hint(format!("in the foreground: {instead}"));
+        report.warning(span, message).hint(format!("run it in the foreground: {instead}"));
     }
     resources::advise(report, settings, plan);
     sandbox::advise(report, settings, plan, mode == Mode::Template);
@@ -163,8 +166,8 @@ fn environment_names(report: &mut Report, table: &Table) {
     let entries = table.get("environment").and_then(Value::table).map(|table| &table.entries);
     for entry in entries.into_iter().flatten().filter(|entry| environment::is_secret_name(&entry.key)) {
         report
-            .warning(entry.key_span, format!("{} is in the tree file for everybody to read", entry.key))
-            .hint("an environment_file keeps it apart, and its values are never printed");
+            .warning(entry.key_span, format!("{} is visible to anyone who can read the tree file", entry.key))
+            .hint("move it to an environment_file, whose values are never printed");
     }
 }
 
@@ -176,25 +179,25 @@ fn host(report: &mut Report, settings: &Settings, plan: &WorkerPlan) {
         let Some(span) = settings.span(key) else { continue };
         let Some(program) = command.and_then(|command| command.first()) else { continue };
         if lacks_program(report, span, plan, program) {
-            report.host(span, format!("program {program} is not found on this host"));
+            report.host(span, format!("program {program} was not found on this host"));
         }
     }
     if let (Some(user), Some(span)) = (&plan.identity.user, settings.span("user"))
         && user.parse::<u32>().is_err()
         && !matches!(accounts::user(user), Ok(Some(_)))
     {
-        report.host(span, format!("user {user} is not known on this host"));
+        report.host(span, format!("user {user} does not exist on this host"));
     }
     if let (Some(group), Some(span)) = (&plan.identity.group, settings.span("group"))
         && group.parse::<u32>().is_err()
         && !matches!(accounts::group(group), Ok(Some(_)))
     {
-        report.host(span, format!("group {group} is not known on this host"));
+        report.host(span, format!("group {group} does not exist on this host"));
     }
     if let (Some(dir), Some(span)) = (&plan.working_directory, settings.span("working_directory")) {
         let made = plan.directories.iter().any(|made| Path::new(made).starts_with(dir));
         if !made && lacks(report, span, dir, hang::is_directory) {
-            report.host(span, format!("directory {} is not there on this host", dir.display()));
+            report.host(span, format!("directory {} does not exist on this host", dir.display()));
         }
     }
     if let Some(span) = settings.span("directories") {

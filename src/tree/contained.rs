@@ -96,7 +96,7 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &Settings, path: &str)
         vars.report.error(span, format!("{path}: {message}")).hint(hint.to_owned());
     };
     if let Some(entry) = own.entry("unit") {
-        refuse(entry.key_span, "both `container` and `unit`", "one of the two runs it");
+        refuse(entry.key_span, "remove one of the two", "one of the two runs it");
     }
     let written = table.word("engine").and_then(Engine::of);
     let at = |key: &str| table.span(key).unwrap_or(span);
@@ -104,79 +104,87 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &Settings, path: &str)
         (None, None) => refuse(
             span,
             "`container` has neither `image` nor `rootfs`",
-            "image = \"NAME\", or rootfs = \"DIRECTORY\" with a root file system in it",
+            "set image = \"NAME\", or rootfs = \"DIRECTORY\" for a directory with a root file system",
         ),
         (Some(_), Some(_)) => {
-            refuse(at("rootfs"), "`container` has both `image` and `rootfs`", "one of them")
+            refuse(at("rootfs"), "`container` has both `image` and `rootfs`", "remove one of the two")
         }
         (None, Some(_)) if !own.has("command") => {
             refuse(
                 span,
-                "a `rootfs` has no command of its own",
-                "command = [\"/bin/program\"]: what runs in it",
+                "a `rootfs` has no default command",
+                "set the program to run in it: command = [\"/bin/program\"]",
             );
         }
         _ => {}
     }
     let host_network = table.text("network").filter(|network| ["host", "none"].contains(&network.as_str()));
     if let (Some(network), true) = (&host_network, table.get("ports").is_some()) {
-        let message = format!("`ports` mean nothing with network = \"{network}\"");
-        refuse(at("ports"), &message, "leave `network` out, or name one of the engine's");
+        let message = format!("`ports` has no effect with network = \"{network}\"");
+        refuse(at("ports"), &message, "remove `network`, or name a network of the container runtime");
     }
     match written {
         Some(engine) if engine.is_runtime() => {
             let name = engine.name();
             let hint = "engine = \"podman\" or \"docker\"";
             if table.get("image").is_some() {
-                let hint = "rootfs = \"DIRECTORY\" with a root file system in it, or engine = \"podman\" or \"docker\"";
-                refuse(at("image"), &format!("{name} knows no images"), hint);
+                let hint = "set rootfs = \"DIRECTORY\" for a directory with a root file system, or engine = \"podman\" or \"docker\"";
+                refuse(at("image"), &format!("{name} does not support images"), hint);
             }
             for key in NOT_FOR_RUNTIMES.iter().filter(|key| table.get(key).is_some()) {
-                refuse(at(key), &format!("{name} knows no `{key}`"), hint);
+                refuse(at(key), &format!("{name} does not support `{key}`"), hint);
             }
             if table.get("network").is_some() && host_network.is_none() {
-                refuse(at("network"), &format!("{name} makes no networks"), "network = \"host\" or \"none\"");
+                refuse(
+                    at("network"),
+                    &format!("{name} cannot create networks"),
+                    "set network = \"host\" or \"none\"",
+                );
             }
             for key in ["user", "group"] {
                 let number = settings.text(key).is_none_or(|text| {
                     text.contains("${") || text.split(':').all(|part| part.parse::<u32>().is_ok())
                 });
                 if let Some(span) = settings.span(key).filter(|_| !number) {
-                    refuse(span, &format!("{name} knows no names of a `{key}`"), "its number");
+                    refuse(span, &format!("{name} cannot look up a `{key}` by name"), "use the numeric id");
                 }
             }
         }
         Some(Engine::Docker) => {
             if table.get("rootfs").is_some() {
-                let hint = "tar -C DIRECTORY -c . | docker import - NAME makes an image of it; or engine = \"podman\"";
+                let hint = "create an image with `tar -C DIRECTORY -c . | docker import - NAME`, or set engine = \"podman\"";
                 refuse(at("rootfs"), "docker runs images only", hint);
             }
             for key in NOT_FOR_DOCKER {
                 if let Some(span) = settings.span(key) {
-                    refuse(span, &format!("docker has nothing for `{key}`"), "engine = \"podman\" has");
+                    refuse(span, &format!("docker does not support `{key}`"), "set engine = \"podman\"");
                 }
             }
         }
         _ => {}
     }
     if let Some(span) = settings.span("read_only_paths") {
-        let hint = "mounts = [\"/srv/data:/data:ro\"], or read_only = true in `container`";
+        let hint = "use mounts = [\"/srv/data:/data:ro\"], or read_only = true in `container`";
         refuse(span, "`read_only_paths` does not apply to a container", hint);
     }
     let inner = |outer: &str, key: &str| settings.table(outer).and_then(|table| table.span(key));
     if let Some(span) = inner("ready", "fd") {
-        refuse(span, "`ready.fd` does not apply to a container", "ready = { notify = true }, or a probe");
+        refuse(
+            span,
+            "`ready.fd` does not apply to a container",
+            "use ready = { notify = true }, or another probe",
+        );
     }
     let kill = settings.table("stop").and_then(|table| table.word("kill"));
     if let (Some(span), Some("group" | "process")) = (inner("stop", "kill"), kill) {
-        let hint = "leave it out: the signal goes to the first process inside, and all end with that";
-        refuse(span, "`stop.kill` of a container is \"mixed\"", hint);
+        let hint = "leave it out: the signal goes to the container's first process, and the others are killed when it exits";
+        refuse(span, "`stop.kill` of a container must be \"mixed\"", hint);
     }
     for (mount, span) in table.strings("mounts").iter().flatten().map(|mount| (mount, at("mounts"))) {
         let inside = mount.split(':').nth(1);
         if !mount.contains("${") && !inside.is_some_and(|inside| inside.starts_with('/')) {
-            let message = format!("\"{mount}\" does not say where it is mounted");
-            refuse(span, &message, "\"/srv/data:/data\", or with :ro behind it");
+            let message = format!("\"{mount}\" has no mount point");
+            refuse(span, &message, "use \"/srv/data:/data\"; append :ro for a read-only mount");
         }
     }
 }
@@ -190,8 +198,9 @@ pub fn stays_on_its_node(reader: &mut Reader, tree: &Table) {
     let paths: Vec<String> =
         reader.workers.iter().filter(by_docker).map(|worker| worker.path.clone()).collect();
     for path in paths {
-        let message = format!("{path}: a container of docker could go on while another node starts its own");
-        reader.report().error(entry.key_span, message).hint("engine = \"podman\" in its `container`");
+        let message =
+            format!("{path}: a docker container could keep running while another node starts its own");
+        reader.report().error(entry.key_span, message).hint("set engine = \"podman\" in its `container`");
     }
 }
 
@@ -204,19 +213,19 @@ pub fn advise(report: &mut Report, settings: &Settings, plan: &WorkerPlan) {
     let at = |key: &str| table.span(key).unwrap_or(span);
     let engine = container.engine.name();
     if lacks_program(report, at("engine"), plan, engine) {
-        let message = format!("program {engine} is not found on this host");
-        report.host(at("engine"), message).hint("install it, or name another `engine`");
+        let message = format!("program {engine} was not found on this host");
+        report.host(at("engine"), message).hint("install it, or choose another `engine`");
     }
     if let Root::Directory(directory) = &container.root
         && lacks(report, at("rootfs"), Path::new(directory), hang::is_directory)
     {
-        report.host(at("rootfs"), format!("directory {directory} is not there on this host"));
+        report.host(at("rootfs"), format!("directory {directory} does not exist on this host"));
     }
     let sources = container.mounts.iter().filter_map(|mount| mount.split(':').next());
     for source in sources.filter(|source| source.starts_with('/') && plan.before_start.is_empty()) {
         let made = plan.directories.iter().any(|made| made.starts_with(source));
         if !made && lacks(report, at("mounts"), Path::new(source), |_| true) {
-            report.host(at("mounts"), format!("{source} is not there on this host"));
+            report.host(at("mounts"), format!("{source} does not exist on this host"));
         }
     }
     if let (Some(max), Some(span)) = (plan.resources.memory_max, settings.span("memory_max"))

@@ -39,7 +39,7 @@ pub fn table(vars: &mut Variables, table: &Table, at: At<'_>, context: &Context<
             continue;
         };
         if key.support == Support::Later {
-            let message = format!("this build cannot honour `{}`: it comes with a later woodward", key.name);
+            let message = format!("`{}` is not supported", key.name);
             vars.report.error(entry.key_span, message);
             continue;
         }
@@ -58,9 +58,9 @@ fn unknown(vars: &mut Variables, table: &Table, written: &str, span: Span, at: A
             .iter()
             .any(|group| group.iter().any(|key| key.name == written));
     let hint = if outside {
-        Some(format!("it stands below {}: move it above", vars.report.sources.text(table.span)))
+        Some(format!("the key is below {}: move it above that header", vars.report.sources.text(table.span)))
     } else if never {
-        Some("it is never inherited".to_owned())
+        Some("this key is never inherited; set it on the child or supervisor itself".to_owned())
     } else {
         let needless = hints::needless(written).map(|why| format!("leave it out: {why}"));
         let meant =
@@ -128,9 +128,11 @@ pub fn value(
         }
         Kind::CountOrInfinity => decoder.integer(1, 4 << 20),
         Kind::Percent => {
-            decoder.read(quantities::percent, "a share such as \"50%\" or \"150%\"").map(Typed::Percent)
+            decoder.read(quantities::percent, "a percentage such as \"50%\" or \"150%\"").map(Typed::Percent)
         }
-        Kind::Share => decoder.read(quantities::share, "a share from \"0%\" to \"100%\"").map(Typed::Share),
+        Kind::Share => {
+            decoder.read(quantities::share, "a percentage from \"0%\" to \"100%\"").map(Typed::Share)
+        }
         Kind::Octal => decoder.octal(),
         Kind::Signal => decoder.signal(),
         Kind::Statuses => decoder.statuses(),
@@ -167,7 +169,7 @@ impl Decoder<'_, '_> {
 
     /// Reports a value of another kind.
     fn wants<T>(&mut self, what: &str, hint: &str) -> Option<T> {
-        let message = format!("wants {what}, not {}", self.value.kind());
+        let message = format!("expects {what}, not {}", self.value.kind());
         self.wrong(&message, hint)
     }
 
@@ -260,7 +262,7 @@ impl Decoder<'_, '_> {
                 let datum = self.vars.replace(self.value.span, text, self.context)?;
                 match datum.boolean() {
                     Some(boolean) => Some(boolean),
-                    None => self.wrong(&format!("wants true or false, and {text} is {datum:#}"), ""),
+                    None => self.wrong(&format!("expects true or false, but {text} is {datum:#}"), ""),
                 }
             }
             _ => self.wants("true or false", ""),
@@ -285,7 +287,7 @@ impl Decoder<'_, '_> {
                 let datum = self.vars.replace(self.value.span, text, self.context)?;
                 match datum.integer() {
                     Some(number) => Some(number),
-                    None => self.wrong(&format!("wants {what}, and {text} is {datum:#}"), ""),
+                    None => self.wrong(&format!("expects {what}, but {text} is {datum:#}"), ""),
                 }
             }
             Data::Text(text) if text.parse::<i64>().is_ok() => self.wants(what, &format!("write {text}")),
@@ -400,12 +402,12 @@ impl Decoder<'_, '_> {
                         },
                     }
                 }
-                _ => Err(format!("{} is no exit status", element.kind())),
+                _ => Err(format!("{} is not an exit status", element.kind())),
             };
             match status {
                 Ok(status) => statuses.push(status),
                 Err(message) => {
-                    self.vars.report.error(element.span, message).allowed("0 to 255, names of signals");
+                    self.vars.report.error(element.span, message).allowed("0 to 255, or signal names");
                 }
             }
         }
@@ -473,7 +475,7 @@ impl Decoder<'_, '_> {
         match words.first() {
             Some(program) if !program.is_empty() => Some(words),
             _ => {
-                let message = format!("`{}` names no program", self.key.name);
+                let message = format!("`{}` does not name a program", self.key.name);
                 self.vars.report.error(value.span, message);
                 None
             }
@@ -486,7 +488,7 @@ impl Decoder<'_, '_> {
             Err(needs) => {
                 let at = self.vars.inside(span, text, &needs.range);
                 let message = match &needs.what {
-                    Some(what) => format!("{what} needs a shell, and there is none here"),
+                    Some(what) => format!("{what} needs a shell, but the command does not run in one"),
                     None => "a quote is never closed".to_owned(),
                 };
                 let hint = needs.what.map(|_| self.for_a_shell(text, &text[needs.range]));
@@ -552,7 +554,7 @@ impl Decoder<'_, '_> {
                     let hint =
                         matches!(entry.value.data, Data::Integer(_) | Data::Boolean(_) | Data::Float(_))
                             .then(|| format!("write \"{written}\""));
-                    let message = format!("`{}` wants a string, not {}", entry.key, entry.value.kind());
+                    let message = format!("`{}` expects a string, not {}", entry.key, entry.value.kind());
                     self.vars.report.error(entry.value.span, message).maybe_hint(hint);
                     None
                 }
@@ -580,7 +582,7 @@ impl Decoder<'_, '_> {
 
     fn table(&mut self, value: &Value, keys: Keys, at: At<'_>) -> Option<Settings> {
         let Some(written) = value.table() else {
-            let message = format!("`{}` wants a table, not {}", self.key.name, value.kind());
+            let message = format!("`{}` expects a table, not {}", self.key.name, value.kind());
             let meant = tables::meant(self.key.name, value);
             // One of a list stands in brackets already.
             let meant = meant.map(|table| table.trim_matches(['[', ']']).to_owned());
@@ -605,14 +607,14 @@ impl Decoder<'_, '_> {
                 written.entries.iter().filter(|entry| keys::PROBES.contains(&entry.key.as_str()));
             if let (Some(first), Some(second)) = (probes.next(), probes.next()) {
                 let message =
-                    format!("`{}` takes one probe, and there is `{}` already", self.key.name, first.key);
+                    format!("`{}` takes one probe, and `{}` is already set", self.key.name, first.key);
                 self.vars.report.error(second.key_span, message);
             }
             for (detail, probe) in keys::PROBE_DETAILS {
                 if let Some(entry) = written.entry(detail).filter(|_| whole && !written.has(probe)) {
                     self.vars
                         .report
-                        .error(entry.key_span, format!("`{detail}` means nothing without `{probe}`"));
+                        .error(entry.key_span, format!("`{detail}` has no effect without `{probe}`"));
                 }
             }
         }
@@ -645,8 +647,8 @@ pub fn below_a_table(vars: &mut Variables, table: &Table, around: Keys) {
     for entry in table.entries.iter().filter(|_| header.starts_with('[')) {
         if keys::find(around, &entry.key).is_some() {
             vars.report
-                .error(entry.key_span, format!("`{}` stands below {header}", entry.key))
-                .hint("a key of the tree or child stands above its first table");
+                .error(entry.key_span, format!("`{}` is below the header {header}", entry.key))
+                .hint("move keys of the tree or child above its first table header");
         }
     }
 }

@@ -19,7 +19,7 @@ pub fn items(vars: &mut Variables, each: &Value, table: &Table, level: &Level) -
     else {
         let values = vars.report.sources.text(each.span).to_owned();
         let hint = match each.table() {
-            Some(_) => "each.x = [...]; for more, nest supervisors".to_owned(),
+            Some(_) => "use each.x = [...]; to repeat over several names, nest supervisors".to_owned(),
             None => format!("write {{ n = {values} }}"),
         };
         vars.report.error(each.span, "`each` takes one name").hint(hint);
@@ -29,15 +29,15 @@ pub fn items(vars: &mut Variables, each: &Value, table: &Table, level: &Level) -
     let taken = vars.names(scope).contains(&entry.key)
         || level.items.iter().any(|i| i.name == entry.key && i.scope == scope);
     if let Err(message) = check_name(&entry.key) {
-        vars.report.error(entry.key_span, message).allowed("a-z, 0-9, _; a letter first");
+        vars.report.error(entry.key_span, message).allowed("a-z, 0-9, _; starting with a letter");
     } else if taken {
-        vars.report.error(entry.key_span, format!("there is a variable `{}` already", entry.key));
+        vars.report.error(entry.key_span, format!("the variable `{}` already exists", entry.key));
     }
     if table.text("id").is_some_and(|id| !uses(id, &entry.key)) {
         let span = table.get("id").map_or(each.span, |id| id.span);
         let id = table.text("id").unwrap_or_default();
         vars.report
-            .error(span, format!("`id` must use ${{{}}}: one entry, many children", entry.key))
+            .error(span, format!("`id` must use ${{{}}}, so that each child gets its own id", entry.key))
             .hint(format!("write \"{id}${{{}}}\"", entry.key));
         return Vec::new();
     }
@@ -141,7 +141,7 @@ fn inventory(vars: &mut Variables, name: &str, file: &str, span: Span, context: 
 /// `[a-z][a-z0-9_]*`, and none of the words that mean something by themselves.
 pub fn check_name(name: &str) -> Result<(), String> {
     if ["tree", "host", "dir", "id", "path", "arg", "env"].contains(&name) {
-        return Err(format!("`{name}` means something by itself in ${{}}: take another name"));
+        return Err(format!("`{name}` is reserved in ${{}}: choose another name"));
     }
     if is_name(name) { Ok(()) } else { Err(format!("`{name}` cannot be the name of a variable")) }
 }

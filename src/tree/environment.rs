@@ -196,7 +196,8 @@ impl Environments {
             }
             Err(error) => {
                 let is_missing = error.kind() == std::io::ErrorKind::NotFound;
-                let hint = is_missing.then(|| "a `-` in front: it may be missing".to_owned());
+                let hint =
+                    is_missing.then(|| "put `-` in front of the path if the file is optional".to_owned());
                 let message = format!("cannot read {name}: {}", layers::plain(&error));
                 vars.report.error(span, message).maybe_hint(hint);
                 Rc::default()
@@ -255,7 +256,8 @@ fn warn_if_everybody_may_read(
 ) {
     let secret = is_secret_name(name) || pairs.iter().any(|(name, _)| is_secret_name(name));
     if secret && vars.files.is_open_to_all(path) {
-        vars.report.warning(span, format!("everybody on this host may read {name}, and it holds secrets"));
+        vars.report
+            .warning(span, format!("{name} contains secrets and is readable by every user on this host"));
     }
 }
 

@@ -16,19 +16,15 @@ pub struct Parsed {
     pub doubts: BTreeMap<&'static str, Vec<usize>>,
 }
 
-const HASH: &str =
-    "` #` belongs to the value, as for docker and systemd; compose begins a comment there. Quotes tell all";
-const DOLLAR: &str =
-    "`$` stays, as for docker and systemd; compose puts a variable in. Single quotes tell both";
-const BACKSLASH: &str =
-    "backslashes stay, as for docker and compose; systemd takes them off. Single quotes tell both";
-const ESCAPE: &str =
-    "`\\n` and `\\t` in double quotes are a line break and a tab, as for compose; systemd leaves them";
+const HASH: &str = "` #` is part of the value, as in docker and systemd; compose starts a comment there. Quote the value to make all agree";
+const DOLLAR: &str = "`$` is kept, as in docker and systemd; compose substitutes a variable. Use single quotes to make systemd and compose agree";
+const BACKSLASH: &str = "backslashes are kept, as in docker and compose; systemd removes them. Use single quotes to make systemd and compose agree";
+const ESCAPE: &str = "`\\n` and `\\t` in double quotes become a line break and a tab, as in compose; systemd keeps them unchanged";
 const GOES_ON: &str =
-    "the backslash at the end stays, because the next line is a variable; systemd would join them";
-const BEHIND: &str = "what stands behind the quotes is left out; systemd takes it in";
-const NO_VARIABLE: &str = "there is no `=`, so it is left out, as by docker and systemd";
-const INNER: &str = "only the outer quotes are taken off; systemd takes the inner ones off too";
+    "the trailing backslash is kept, because the next line sets a variable; systemd would join the lines";
+const BEHIND: &str = "text after the closing quote is ignored; systemd includes it";
+const NO_VARIABLE: &str = "the line has no `=` and is ignored, as in docker and systemd";
+const INNER: &str = "only the outer quotes are removed; systemd also removes the inner ones";
 
 /// Reads a file.
 pub fn parse(text: &str) -> Parsed {
@@ -73,7 +69,7 @@ impl<'t> Reader<'t> {
         };
         let name = name.trim();
         if !is_name(name) {
-            return wrong("no name of a variable before `=`");
+            return wrong("no variable name before `=`");
         }
         let value = value.trim_start();
         let from = value.as_ptr() as usize - self.text.as_ptr() as usize;
@@ -146,7 +142,7 @@ impl<'t> Reader<'t> {
         let over_lines = self.text[from..end].contains('\n');
         if !behind.trim_start().is_empty() && !behind.trim_start().starts_with('#') {
             if over_lines {
-                return Err("a quote that begins here ends in a later line, with more text behind it");
+                return Err("a quote that opens here closes on a later line, with more text after it");
             }
             if let Some(inner) = behind.strip_suffix('\'').filter(|_| quote == '\'') {
                 self.doubt(INNER, number);

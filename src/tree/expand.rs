@@ -208,12 +208,12 @@ impl Reader {
             let path = format!("{}/{}", level.path, occurrence.id);
             if let Some(first) = ids.insert(occurrence.id.clone(), occurrence.id_span) {
                 let line = self.report().sources.place(first).line;
-                let hint = (first == occurrence.id_span)
-                    .then(|| "`id` does not differ from item to item".to_owned());
+                let hint =
+                    (first == occurrence.id_span).then(|| "`id` is the same for several items".to_owned());
                 self.report()
                     .error(
                         occurrence.id_span,
-                        format!("two children are called {path}; the other one is in line {line}"),
+                        format!("two children are called {path}; the other one is on line {line}"),
                     )
                     .maybe_hint(hint);
                 continue;
@@ -303,7 +303,7 @@ impl Reader {
         decode::below_a_table(&mut self.vars, table, keys::AT_ROOT);
         for entry in &table.entries {
             if let Err(message) = each::check_name(&entry.key) {
-                self.report().error(entry.key_span, message).allowed("a-z, 0-9, _; a letter first");
+                self.report().error(entry.key_span, message).allowed("a-z, 0-9, _; starting with a letter");
             }
             self.vars.declare(scope, &entry.key, entry.value.clone());
         }
@@ -369,7 +369,7 @@ impl Reader {
         }
         let only = occurrence.table.get("only")?;
         let Some(table) = only.table() else {
-            self.report().error(only.span, "`only` wants a table of variables and values");
+            self.report().error(only.span, "`only` expects a table of variables and values");
             return None;
         };
         rules::conditions(table, "")

@@ -104,7 +104,7 @@ impl Parser<'_> {
                     let digits = &self.text[range.clone()];
                     let number = digits.parse();
                     Expression::Number(number.map_err(|_| Wrong {
-                        message: format!("`{digits}` is no integer of 64 bits"),
+                        message: format!("`{digits}` is not a 64-bit integer"),
                         range,
                     })?)
                 }

@@ -31,15 +31,18 @@ pub(super) fn read(vars: &mut Variables, tree: &Table, settings: &Settings, id: 
     let written = entry.value.table()?;
     let failover = settings.table("failover")?;
     if !cfg!(feature = "full") {
-        let message = "this build cannot honour `failover`: it has no cluster";
-        vars.report.error(entry.key_span, message).hint("the full build of woodward has one");
+        let message = "`failover` is not supported: this build has no cluster support";
+        vars.report.error(entry.key_span, message).hint("use the full build of woodward");
         return None;
     }
     let pacemaker = failover.word("engine") == Some("pacemaker");
     for key in WITHOUT_PACEMAKER.iter().filter(|_| pacemaker) {
         if let Some(span) = failover.span(key) {
-            let message = format!("`{key}` means nothing with `engine = \"pacemaker\"`: that is Pacemaker's");
-            vars.report.warning(span, message).hint("docs/guides/pacemaker.md says what takes its place");
+            let message =
+                format!("`{key}` has no effect with `engine = \"pacemaker\"`: Pacemaker controls this");
+            vars.report
+                .warning(span, message)
+                .hint("see docs/guides/pacemaker.md for the Pacemaker equivalent");
         }
     }
     if let Some(span) = settings.span("before_move").filter(|_| pacemaker) {
@@ -51,11 +54,11 @@ pub(super) fn read(vars: &mut Variables, tree: &Table, settings: &Settings, id: 
     let nodes = reading.names("nodes", "a node");
     match failover.span("nodes") {
         Some(span) if nodes.is_empty() => {
-            reading.vars.report.error(span, "`nodes` is empty: nobody may run the tree");
+            reading.vars.report.error(span, "`nodes` is empty: no node may run the tree");
         }
         None if !written.entries.iter().any(means_nodes) && !written.has("nodes") => {
             let report = &mut reading.vars.report;
-            let hint = "nodes = [\"gas01\", \"gas02\"], best first";
+            let hint = "set nodes = [\"gas01\", \"gas02\"], in order of preference";
             report.error(entry.key_span, "`failover` needs `nodes`").hint(hint);
         }
         _ => {}
@@ -103,8 +106,9 @@ fn means_nodes(entry: &Entry) -> bool {
 fn exhausted(vars: &mut Variables, tree: &Table, settings: &Settings, id: &str) {
     let Some(entry) = tree.entry("exhausted") else { return };
     if let Some(word) = settings.word("exhausted").filter(|word| *word != "failover") {
-        let message =
-            format!("{id} stays where it has given up: with `exhausted = \"{word}\"` no other node takes it");
+        let message = format!(
+            "{id} stays on the node where it gave up: with `exhausted = \"{word}\"` no other node takes over"
+        );
         vars.report.warning(entry.value.span, message).hint("leave it out: failover is the default");
     }
 }
@@ -167,7 +171,7 @@ impl Reading<'_> {
         let complete = table.all.len() == self.written.get("timing").map_or(0, entries);
         if let (Err(why), true, Some(span)) = (timing.check(), complete, self.settings.span("timing")) {
             let hint = "fast is 200ms, 1200ms, 1500ms; normal 500ms, 2500ms, 3s; calm 2s, 20s, 25s";
-            self.vars.report.error(span, format!("two nodes could be at work at once: {why}")).hint(hint);
+            self.vars.report.error(span, format!("two nodes could run the tree at once: {why}")).hint(hint);
         }
         timing
     }
@@ -197,7 +201,7 @@ impl Reading<'_> {
         let table = self.settings.table("failback").unwrap_or(&empty);
         let mode = self.settings.word("failback").or(table.word("mode")).unwrap_or("earned");
         for setting in table.all.iter().filter(|setting| setting.key != "mode" && mode != "earned") {
-            let message = format!("`{}` means nothing where failback is {mode}", setting.key);
+            let message = format!("`{}` has no effect when failback is {mode}", setting.key);
             self.vars.report.error(setting.span, message).hint("mode = \"earned\"");
         }
         let time = |key, minutes: u64| table.duration(key).unwrap_or(Duration::from_secs(minutes * 60));
@@ -257,16 +261,18 @@ impl Reading<'_> {
             });
         }
         if policies.len() > 1 {
-            let message =
-                "`policy` of fencing differs: another node takes over after a failure, or it does not";
-            self.vars.report.error(span, message).hint("one policy for all agents of a tree");
+            let message = "the fencing agents differ in `policy`, which decides whether another node takes over when fencing fails";
+            self.vars.report.error(span, message).hint("use the same policy for all agents of a tree");
         }
         let required = policies.first().is_none_or(|policy| *policy == "required");
         let forgotten = nodes.iter().find(|node| !agents.iter().any(|agent| agent.fences(node)));
         if let Some(node) = forgotten.filter(|_| required && !agents.is_empty()) {
             let message =
-                format!("{node} can be fenced by no agent: when it dies, nobody takes the tree over");
-            self.vars.report.error(span, message).hint("an agent for it, or policy = \"best_effort\"");
+                format!("no agent can fence {node}: if it fails, no other node takes over the tree");
+            self.vars
+                .report
+                .error(span, message)
+                .hint("add an agent for it, or set policy = \"best_effort\"");
         }
         (if required { Fencing::Required } else { Fencing::BestEffort }, agents)
     }
@@ -281,12 +287,11 @@ impl Reading<'_> {
         if let (Some(Typed::Boolean(false)), Some(at)) =
             (self.settings.get("gate"), self.settings.span("gate"))
         {
-            let message =
-                "strict needs the gate: a frozen node that wakes up sends before anybody looks at the clock";
+            let message = "strict needs the gate: a frozen node that resumes can send packets before its lease is checked";
             self.vars.report.error(at, message);
         }
         if self.settings.word("isolate").is_none() {
-            let message = "strict needs `isolate = \"pid\"`: what forks away from a service outlives a keeper that is killed";
+            let message = "strict needs `isolate = \"pid\"`: otherwise a process that detaches from a service survives when the keeper is killed";
             self.vars.report.error(span, message);
         }
         true
@@ -301,19 +306,19 @@ fn entries(value: &Value) -> usize {
 fn address(text: &str) -> Result<Address, String> {
     let words: Vec<&str> = text.split_ascii_whitespace().collect();
     let [network, "dev", device] = words[..] else {
-        return Err("wants an address, its prefix and a device".to_owned());
+        return Err("expects an address, a prefix length and a device".to_owned());
     };
     let (ip, prefix) = network.split_once('/').ok_or("has no prefix length")?;
-    let ip: IpAddr = ip.parse().map_err(|_| format!("{ip} is no address"))?;
+    let ip: IpAddr = ip.parse().map_err(|_| format!("{ip} is not an address"))?;
     let most = if ip.is_ipv4() { 32 } else { 128 };
     let prefix = prefix.parse::<u8>().ok().filter(|bits| (1..=most).contains(bits));
-    let prefix = prefix.ok_or_else(|| format!("the prefix length is 1 to {most}"))?;
+    let prefix = prefix.ok_or_else(|| format!("the prefix length must be 1 to {most}"))?;
     if ip.is_loopback() || ip.is_unspecified() || ip.is_multicast() {
-        return Err(format!("{ip} cannot belong to a node"));
+        return Err(format!("{ip} cannot be assigned to a node"));
     }
     // IFNAMSIZ with its zero is 16.
     if device.len() > 15 || device.contains('/') || device.is_empty() {
-        return Err(format!("{device} is no network device"));
+        return Err(format!("{device} is not a network device name"));
     }
     Ok(Address { ip, prefix, device: device.to_owned() })
 }

@@ -67,7 +67,7 @@ pub fn reload(settings: &Settings) -> Option<Reload> {
 pub fn rules(vars: &mut Variables, written: &Table, settings: &Settings, whole: bool) {
     let report = &mut vars.report;
     if let (Some(_), Some(class)) = (written.entry("every"), written.entry("class")) {
-        report.error(class.key_span, "`class` sets `every`, and that is given already");
+        report.error(class.key_span, "`class` sets `every`, which is already set");
     }
     for key in ["every", "timeout", "max_age", "watchdog"] {
         if let (Some(Duration::ZERO), Some(span)) = (settings.duration(key), settings.span(key)) {
@@ -75,7 +75,9 @@ pub fn rules(vars: &mut Variables, written: &Table, settings: &Settings, whole: 
         }
     }
     if let Some(file) = written.entry("file").filter(|_| whole && !written.has("max_age")) {
-        report.error(file.key_span, "`file` of health needs `max_age`").hint("such as max_age = \"1m\"");
+        report
+            .error(file.key_span, "`file` of health needs `max_age`")
+            .hint("add, for example, max_age = \"1m\"");
     }
 }
 
@@ -83,8 +85,7 @@ pub fn rules(vars: &mut Variables, written: &Table, settings: &Settings, whole: 
 pub fn reload_rules(vars: &mut Variables, value: &Value, written: &Table) {
     match (written.entry("signal"), written.entry("command")) {
         (Some(_), Some(command)) => {
-            vars.report
-                .error(command.key_span, "`reload` takes one of `signal` and `command`, and there is both");
+            vars.report.error(command.key_span, "`reload` takes either `signal` or `command`, not both");
         }
         (None, None) => {
             vars.report.error(value.span, "`reload` needs `signal` or `command`");
@@ -100,7 +101,7 @@ pub fn worker(vars: &mut Variables, own: &Table, settings: &Settings, oneshot: b
         return;
     };
     if oneshot {
-        vars.report.error(entry.key_span, format!("{path}: `health` does not apply to a one-shot: it ends"));
+        vars.report.error(entry.key_span, format!("{path}: `health` does not apply to a one-shot"));
         return;
     }
     let Some(table) = settings.table("health") else { return };
@@ -111,7 +112,7 @@ pub fn worker(vars: &mut Variables, own: &Table, settings: &Settings, oneshot: b
         vars.report
             .error(
                 entry.key_span,
-                format!("{path}: `health` has no probe, and `ready` has none to ask again"),
+                format!("{path}: `health` has no probe, and `ready` has no probe that can be repeated"),
             )
             .hint(format!("{}, file with max_age, or watchdog", keys::REPEATED.join(", ")));
     }
@@ -120,7 +121,7 @@ pub fn worker(vars: &mut Variables, own: &Table, settings: &Settings, oneshot: b
             if let Some(entry) = written.entry(key) {
                 vars.report.error(
                     entry.key_span,
-                    format!("{path}: `{key}` means nothing beside `watchdog`: nobody asks"),
+                    format!("{path}: `{key}` has no effect with `watchdog`: no probe is run"),
                 );
             }
         }

@@ -161,12 +161,12 @@ const KEYS: &[(&str, &str)] = &[
 /// Keys of others for what is so anyway.
 const NEEDLESS: &[(&str, &str)] = &[
     ("redirect_stderr", "both streams go to `output`"),
-    ("remain_after_exit", "a one-shot that has ended well counts as done"),
-    ("remainafterexit", "a one-shot that has ended well counts as done"),
+    ("remain_after_exit", "a one-shot that exited successfully counts as done"),
+    ("remainafterexit", "a one-shot that exited successfully counts as done"),
     ("nodaemon", "woodward stays in the foreground"),
-    ("init", "woodward reaps what is left behind"),
-    ("pidfile", "woodward starts its services in the foreground and knows them"),
-    ("startlimitaction", "what giving up means is `exhausted` of the supervisor"),
+    ("init", "woodward reaps orphaned processes"),
+    ("pidfile", "woodward runs services in the foreground and tracks their processes"),
+    ("startlimitaction", "the supervisor's `exhausted` decides what happens when it gives up"),
 ];
 
 /// The same for values: of `restart`, `kind`, `output`, `stop.kill`, `harden`.

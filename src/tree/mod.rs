@@ -326,7 +326,10 @@ fn id_of(reader: &mut Reader, tree: &Table) -> String {
     let id = match tree.get("id") {
         Some(value) => value.text().and_then(|text| reader.vars.text(value.span, text, &Context::default())),
         None => {
-            reader.report().error(tree.span, "the tree has no `id`").hint("id = \"...\" in the first line");
+            reader
+                .report()
+                .error(tree.span, "the tree has no `id`")
+                .hint("add id = \"...\" as the first line");
             None
         }
     };
@@ -357,12 +360,13 @@ fn root(
     reader.check_size(tree, &level);
     let root = reader.supervisor(tree, &settings, &level);
     if options.init && settings.duration("shutdown").is_none() {
-        let message =
-            format!("{id} has no `shutdown`: an init that does not stop in time is killed with everything");
+        let message = format!(
+            "{id} has no `shutdown`: an init process that does not stop in time is killed along with all its services"
+        );
         reader
             .report()
             .warning(tree.span, message)
-            .hint("shutdown = \"8s\" (docker waits 10 s, kubernetes 30 s)");
+            .hint("set shutdown = \"8s\" (docker waits 10 s, kubernetes 30 s)");
     }
     let failover = failover::read(&mut reader.vars, tree, &settings, &id);
     if failover.is_some() {

@@ -67,7 +67,7 @@ pub fn advise(vars: &mut Variables, own: &Table, settings: &Settings, plan: &Wor
                         span,
                         format!("{path} is relative to the directory in which `woodward run` is started"),
                     )
-                    .hint(format!("{hint}: beside the tree file"));
+                    .hint(format!("use {hint} for a path next to the tree file"));
             }
         }
     }
@@ -114,7 +114,7 @@ fn literal(vars: &mut Variables, plan: &WorkerPlan, span: Span, text: &str, is_c
     if text == "~" || text.starts_with("~/") {
         let home = home(plan).unwrap_or_else(|| "${env.HOME}".to_owned());
         vars.report
-            .warning(span, format!("{text} is taken as it stands: `~` is no home directory here"))
+            .warning(span, format!("{text} is used literally: `~` is not expanded to a home directory"))
             .hint(format!("write {home}{}", &text[1..]));
     }
     let names = text.match_indices('$').filter_map(|(at, _)| {
@@ -126,7 +126,7 @@ fn literal(vars: &mut Variables, plan: &WorkerPlan, span: Span, text: &str, is_c
     let known = names.into_iter().find(|name| vars.environment.contains_key(*name)).map(str::to_owned);
     if let Some(name) = known.filter(|_| !is_command) {
         vars.report
-            .warning(span, format!("${name} is taken as it stands: there is no shell"))
+            .warning(span, format!("${name} is used literally: no shell expands it"))
             .hint(format!("write ${{env.{name}}}"));
     }
 }

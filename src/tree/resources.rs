@@ -38,32 +38,39 @@ pub fn advise(report: &mut Report, settings: &Settings, plan: &WorkerPlan) {
         Home::V2 => {}
         Home::V1(_) => say(
             "memory_high",
-            "the memory controller of this host is that of cgroup v1: it holds only while the whole machine is short \
-             of memory (soft limit)",
+            "this host has the cgroup v1 memory controller: the limit applies only while the whole machine is short of memory (soft limit)",
         ),
         Home::Nowhere => {
-            let data = "no memory controller is to be had here: RLIMIT_DATA holds instead, for each process by itself";
+            let data = "the memory controller is not available: RLIMIT_DATA applies instead, to each process separately";
             say("memory_max", data);
-            say("memory_high", "no memory controller is to be had here: nothing holds");
+            say("memory_high", "the memory controller is not available: the limit is not enforced");
         }
     }
     if *Controller::Cpu.home() == Home::Nowhere {
-        say("cpu_weight", "no cpu controller is to be had here: nothing holds; `nice` would");
-        say("cpu_quota", "no cpu controller is to be had here: nothing holds");
+        say(
+            "cpu_weight",
+            "the cpu controller is not available: the limit is not enforced; use `nice` instead",
+        );
+        say("cpu_quota", "the cpu controller is not available: the limit is not enforced");
     }
     if *Controller::Pids.home() == Home::Nowhere {
         let instead = if has_a_user(plan) {
-            "RLIMIT_NPROC holds instead, for all processes of its user"
+            "RLIMIT_NPROC applies instead, to all processes of the service's user"
         } else {
-            "nothing holds; with a `user` of its own RLIMIT_NPROC would"
+            "the limit is not enforced; give the service its own `user` to apply RLIMIT_NPROC"
         };
-        say("tasks_max", &format!("no pids controller is to be had here: {instead}"));
+        say("tasks_max", &format!("the pids controller is not available: {instead}"));
     }
     if *Controller::Io.home() == Home::Nowhere {
-        say("io_weight", "no io controller is to be had here: nothing holds");
+        say("io_weight", "the io controller is not available: the limit is not enforced");
     }
     for limit in LIMITS.iter().filter(|limit| limit.is_missing()) {
         let (name, needs) = (limit.controller.name(), limit.needs);
-        say(limit.key, &format!("the {name} controller of this host has none: nothing holds{needs}"));
+        say(
+            limit.key,
+            &format!(
+                "the {name} controller of this host does not support it: the limit is not enforced{needs}"
+            ),
+        );
     }
 }

@@ -80,7 +80,7 @@ pub fn shape(vars: &mut Variables, table: &Table, keys: Keys, path: &str) {
     if let Some(value) =
         table.get("child").filter(|value| value.list().is_none_or(|l| l.iter().any(|c| c.table().is_none())))
     {
-        vars.report.error(value.span, "`child` wants a list of tables").hint("write [[child]]");
+        vars.report.error(value.span, "`child` expects a list of tables").hint("write [[child]]");
     }
     for child in table.tables("child").chain(&table.overlays) {
         let path = format!("{path}/{}", child.text("id").unwrap_or("?"));
@@ -105,7 +105,7 @@ pub fn shape(vars: &mut Variables, table: &Table, keys: Keys, path: &str) {
 
 fn not_a_table(vars: &mut Variables, value: &Value, key: &str) {
     let kind = value.kind();
-    vars.report.error(value.span, format!("`{key}` wants a table, not {kind}"));
+    vars.report.error(value.span, format!("`{key}` expects a table, not {kind}"));
 }
 
 /// Keys of a supervisor beside a command.
@@ -119,9 +119,9 @@ fn mixed(vars: &mut Variables, child: &Table, path: &str) {
             _ => entry.key_span,
         };
         let what = if entry.key == "child" { "children".to_owned() } else { format!("`{}`", entry.key) };
-        vars.report
-            .error(span, format!("{path} has both `{}` and {what}", command.key))
-            .hint("a child is a worker with a command, or a supervisor with children");
+        vars.report.error(span, format!("{path} has both `{}` and {what}", command.key)).hint(
+            "a child is either a service with a command or a supervisor with children; remove one of the two",
+        );
     }
 }
 
@@ -148,7 +148,7 @@ pub fn worker(vars: &mut Variables, own: &Table, settings: &Settings, oneshot: b
         let message = format!("{path} has neither `command` nor children");
         vars.report
             .error(own.span, message)
-            .hint("a worker has a `command`, a supervisor has [[child.child]]");
+            .hint("add a `command` for a service, or [[child.child]] for a supervisor");
     }
     let mut refuse = |key: &str, message: &str| {
         if let Some(entry) = own.entry(key) {
@@ -156,9 +156,9 @@ pub fn worker(vars: &mut Variables, own: &Table, settings: &Settings, oneshot: b
         }
     };
     if oneshot {
-        refuse("ready", "`ready` does not apply to a one-shot: it is ready when it ended well");
+        refuse("ready", "`ready` does not apply to a one-shot: it is ready when it exits successfully");
         if settings.word("restart") == Some("permanent") {
-            refuse("restart", "a one-shot cannot be permanent: its success is its end");
+            refuse("restart", "a one-shot cannot be permanent: it is meant to exit");
         }
     } else {
         refuse("runtime_max", "`runtime_max` is for one-shots only");
@@ -168,7 +168,7 @@ pub fn worker(vars: &mut Variables, own: &Table, settings: &Settings, oneshot: b
         && !oneshot
         && settings.word("restart").is_none_or(|word| word == "permanent")
     {
-        refuse("significant", "a permanent child cannot be significant: it never ends for good");
+        refuse("significant", "a permanent child cannot be significant: it is always restarted");
     }
     if settings.word("restart") == Some("temporary") {
         refuse("restart_force_exit_status", "a temporary child is never restarted");
@@ -203,12 +203,12 @@ pub fn task(vars: &mut Variables, own: &Table, path: &str) {
     if !vars.has_tasks {
         let span = own.entry("kind").map_or(own.span, |entry| entry.value.span);
         vars.report
-            .error(span, format!("{path} is a task: only the program that has this tree in it can run it"))
-            .hint("woodward::embed::Builder::read; a process of its own is a service or a oneshot");
+            .error(span, format!("{path} is a task: only a program that embeds this tree can run it"))
+            .hint("load the file with woodward::embed::Builder::read, or use kind = \"service\" or \"oneshot\" for a separate process");
     }
     for entry in own.entries.iter().filter(|entry| keys::find(keys::AT_WORKER, &entry.key).is_some()) {
         if !OF_TASKS.contains(&&*entry.key) {
-            vars.report.error(entry.key_span, format!("{path}: `{}` means nothing to a task", entry.key));
+            vars.report.error(entry.key_span, format!("{path}: `{}` does not apply to a task", entry.key));
         }
     }
 }
@@ -242,7 +242,7 @@ pub fn siblings(
         .collect();
     for made in made.iter_mut() {
         if made.child.significant && spec.auto_shutdown == AutoShutdown::Never {
-            let message = format!("{} is significant, but {parent} never shuts itself down", made.path);
+            let message = format!("{} is significant, but {parent} has auto_shutdown = \"never\"", made.path);
             reader.report().error(made.span, message).hint("auto_shutdown = \"any_significant\" there");
         }
         if made.child.significant
@@ -255,8 +255,8 @@ pub fn siblings(
         if let Some((_, span)) = made.after.first().filter(|_| spec.order == Order::Listed) {
             reader
                 .report()
-                .error(*span, format!("`after` means nothing under order = \"listed\" in {parent}"))
-                .hint("order = \"dependencies\" there, or leave it out: the list is the order");
+                .error(*span, format!("`after` has no effect under order = \"listed\" in {parent}"))
+                .hint("set order = \"dependencies\" on the supervisor, or remove `after` to start in the listed order");
             continue;
         }
         for (name, span) in made.after.clone() {
@@ -318,7 +318,7 @@ fn cycles(reader: &mut Reader, made: &mut [Made]) {
         let to = made[to].child.id.clone();
         let span =
             made[at].after.iter().find(|(name, _)| **name == *to).map_or(made[at].span, |(_, span)| *span);
-        reader.report().error(span, format!("a cycle: {chain} is after {to}"));
+        reader.report().error(span, format!("dependency cycle: {chain} is after {to}"));
         made[at].child.after.retain(|id| *id != to);
     }
 }
@@ -354,7 +354,7 @@ pub fn unknown_siblings(reader: &mut Reader) {
                 near.as_ref().map(|name| format!("did you mean \"{name}\"?"))
             }
         };
-        reader.report().error(span, format!("\"{name}\" is no child of {parent}")).maybe_hint(hint);
+        reader.report().error(span, format!("\"{name}\" is not a child of {parent}")).maybe_hint(hint);
     }
 }
 
@@ -365,8 +365,8 @@ fn elsewhere(path: &str, other: &str) -> Option<String> {
     let (a, b) = (mine.get(same), theirs.get(same));
     match (a, b) {
         (Some(_), Some(b)) => {
-            Some(format!("it is {other}: write after = [\"{b}\"] at {}", mine[..=same].join("/")))
+            Some(format!("its path is {other}: set after = [\"{b}\"] on {}", mine[..=same].join("/")))
         }
-        _ => Some(format!("it is {other}, which is above or below {path}")),
+        _ => Some(format!("its path is {other}, which is above or below {path}")),
     }
 }

@@ -64,7 +64,7 @@ pub fn advise(report: &mut Report, settings: &Settings, plan: &WorkerPlan, templ
         && !plan.sandbox.no_new_privileges
         && let Some(span) = settings.span("no_new_privileges")
     {
-        report.error(span, "`harden = \"strict\"` does not go without `no_new_privileges`");
+        report.error(span, "`harden = \"strict\"` requires `no_new_privileges`");
     }
     if template {
         return;
@@ -80,7 +80,7 @@ pub fn advise(report: &mut Report, settings: &Settings, plan: &WorkerPlan, templ
         }
         for path in sandbox.read_only_paths.iter().filter(|path| path.is_absolute()) {
             if super::advice::lacks(report, span, path, |_| true) {
-                report.host(span, format!("read-only path {} is not there on this host", path.display()));
+                report.host(span, format!("read-only path {} does not exist on this host", path.display()));
             }
         }
     }
@@ -105,8 +105,7 @@ pub fn advise(report: &mut Report, settings: &Settings, plan: &WorkerPlan, templ
         && matches!(accounts::user_numbered(uid), Ok(None))
     {
         let message = format!(
-            "{uid} has no name on this host, so its group is {uid} too; container engines give such a user group 0: say \
-             which `group`"
+            "user {uid} has no name on this host, so its group is also {uid}; container runtimes give such a user group 0: set `group` explicitly"
         );
         say("user", &message);
     }
@@ -144,7 +143,7 @@ fn rights(say: &mut impl FnMut(&str, &str), plan: &WorkerPlan) {
     let gives = sandbox.capabilities.iter().flatten().any(|_| true);
     match &sandbox.capabilities {
         Some(_) if gives && !capable(SETPCAP) => {
-            say("capabilities", "only root can give capabilities: it cannot be started here");
+            say("capabilities", "only root can grant capabilities: the service cannot be started here");
         }
         Some(wanted) => {
             let missing = wanted.iter().filter(|&&number| !capable(number));
@@ -152,10 +151,13 @@ fn rights(say: &mut impl FnMut(&str, &str), plan: &WorkerPlan) {
                 missing.filter_map(|&number| CAPABILITIES.get(usize::from(number)).copied()).collect();
             if !missing.is_empty() {
                 let missing = missing.join(", ");
-                let message = format!("woodward itself has no {missing} here: it cannot be started");
+                let message = format!("woodward itself lacks {missing}: the service cannot be started here");
                 say("capabilities", &message);
             } else if !capable(SETPCAP) && !sandbox.no_new_privileges {
-                say("capabilities", "without root the bounding set stays: no_new_privileges holds instead");
+                say(
+                    "capabilities",
+                    "without root the bounding set cannot be changed: no_new_privileges applies instead",
+                );
             }
         }
         None => {}
@@ -163,35 +165,33 @@ fn rights(say: &mut impl FnMut(&str, &str), plan: &WorkerPlan) {
     let changes_user = is_another(&plan.identity);
     if changes_user && !(capable(SETUID) && capable(SETGID)) {
         let keys = ["user", "group", "supplementary_groups"];
-        keys.iter().for_each(|key| say(key, "only root can be another user: it cannot be started here"));
+        keys.iter().for_each(|key| {
+            say(key, "only root can switch to another user: the service cannot be started here")
+        });
     }
     let key = if sandbox.strict.is_some() { "harden" } else { "private_tmp" };
     match mounting {
         Mounting::Itself => {}
         Mounting::Nobody if sandbox.needs_mounts() => {
-            say(key, "mounts are only for root with CAP_SYS_ADMIN here: it cannot be started");
+            say(key, "mounts need root with CAP_SYS_ADMIN on this host: the service cannot be started here");
         }
         Mounting::InUserNamespace if sandbox.needs_mounts() && gives && capable(SETPCAP) => {
-            let message = "without CAP_SYS_ADMIN it is in a user namespace, where capabilities are worth nothing: it \
-                           cannot be started here";
+            let message = "without CAP_SYS_ADMIN the service runs in a user namespace, where capabilities have no effect: it cannot be started here";
             say(key, message);
         }
         Mounting::InUserNamespace if sandbox.needs_mounts() && changes_user && capable(SETUID) => {
-            let message = "without CAP_SYS_ADMIN it is in a user namespace, where there is no other `user`: it cannot \
-                           be started here";
+            let message = "without CAP_SYS_ADMIN the service runs in a user namespace, where it cannot switch `user`: it cannot be started here";
             say(key, message);
         }
         Mounting::InUserNamespace
             if !sandbox.needs_mounts() && !landlock_is_whole() && !geteuid().is_root() =>
         {
-            let message = "without root mounts in a user namespace hold them: no_new_privileges with it, and files of \
-                           other users seem to be nobody's";
+            let message = "without root this is enforced by mounts in a user namespace: no_new_privileges also applies, and files of other users appear to belong to nobody";
             say("read_only_paths", message);
         }
         _ if !sandbox.needs_mounts() => {
-            let message = "without root Landlock holds them: no_new_privileges with it, and what is made beside them later \
-                           cannot be written either";
-            let more = "; before Linux 6.2 files can be emptied all the same (truncate)";
+            let message = "without root this is enforced by Landlock: no_new_privileges also applies, and files created next to these paths later are read-only too";
+            let more = "; before Linux 6.2, files can still be truncated";
             say("read_only_paths", &format!("{message}{}", if landlock_is_whole() { "" } else { more }));
         }
         _ => {}

@@ -55,18 +55,18 @@ pub fn shape(report: &mut Report, written: &Table) {
             report.error(written.span, message);
         }
         (Some(first), Some(second)) => {
-            let message = format!("one socket is one address, and there is `{}` already", first.key);
-            report.error(second.key_span, message).hint("each has a { } of its own in the list");
+            let message = format!("a socket has one address, and `{}` is already set", first.key);
+            report.error(second.key_span, message).hint("give each socket its own { } in the list");
         }
         _ => {}
     }
     for key in ["mode", "user", "group"] {
         if let Some(entry) = written.entry(key).filter(|_| !written.has("unix")) {
-            report.error(entry.key_span, format!("`{key}` means nothing without `unix`"));
+            report.error(entry.key_span, format!("`{key}` has no effect without `unix`"));
         }
     }
     if let Some(entry) = written.entry("backlog").filter(|_| written.has("datagram")) {
-        report.error(entry.key_span, "`backlog` means nothing for `datagram`");
+        report.error(entry.key_span, "`backlog` has no effect with `datagram`");
     }
 }
 
@@ -77,8 +77,7 @@ pub fn worker(reader: &mut Reader, own: &Table, settings: &Settings, plan: &Work
     let tables = settings.tables("listen");
     let report = reader.report();
     if plan.listen.len() > MAX_SOCKETS {
-        report
-            .error(span, format!("{path} has {} sockets, and {MAX_SOCKETS} is the most", plan.listen.len()));
+        report.error(span, format!("{path} has {} sockets; the maximum is {MAX_SOCKETS}", plan.listen.len()));
     }
     for (n, listen) in plan.listen.iter().enumerate() {
         let span = tables.get(n).and_then(|table| table.span("name")).unwrap_or(span);
@@ -88,7 +87,7 @@ pub fn worker(reader: &mut Reader, own: &Table, settings: &Settings, plan: &Work
         }
         if plan.listen[..n].iter().any(|other| other.name == listen.name) {
             let message = format!("{path}: two sockets are called \"{}\"", listen.name);
-            report.error(span, message).hint("each needs a `name` of its own");
+            report.error(span, message).hint("give each socket its own `name`");
         }
     }
     let last = FIRST + plan.listen.len() as i32 - 1;
@@ -96,20 +95,21 @@ pub fn worker(reader: &mut Reader, own: &Table, settings: &Settings, plan: &Work
         && (FIRST..=last).contains(&fd)
     {
         let at = settings.table("ready").and_then(|ready| ready.span("fd")).unwrap_or(span);
-        let message = format!("{path}: descriptor {fd} is taken: its sockets are {FIRST} to {last}");
+        let message =
+            format!("{path}: descriptor {fd} is in use: the sockets have descriptors {FIRST} to {last}");
         report.error(at, message).hint(format!("write fd = {}", last + 1));
     }
     if plan.lazy {
         for key in ["ready", "after_ready"] {
             if let Some(entry) = own.entry(key) {
                 let message = format!(
-                    "{path}: `{key}` does not apply to a lazy service: its socket is ready before it"
+                    "{path}: `{key}` does not apply to a lazy service: it is ready as soon as its socket is open"
                 );
                 report.error(entry.key_span, message);
             }
         }
         if plan.oneshot {
-            report.error(span, format!("{path}: a one-shot cannot be lazy: it runs when it is its turn"));
+            report.error(span, format!("{path}: a one-shot cannot be lazy: it runs in start order"));
         }
     }
     if mode == Mode::Template {
@@ -122,7 +122,7 @@ pub fn worker(reader: &mut Reader, own: &Table, settings: &Settings, plan: &Work
             Address::Unix(file) => {
                 let span = table.span("unix").unwrap_or(span);
                 if file.as_os_str().len() > 107 {
-                    let message = format!("{path}: a unix socket's path has 107 bytes at most");
+                    let message = format!("{path}: the path of a unix socket can be at most 107 bytes long");
                     reader.report().error(span, message);
                 }
                 let taken = Taken { key: listen.key(), address: None, path: path.clone(), span };
@@ -158,7 +158,7 @@ pub fn twice(reader: &mut Reader) {
         if let Some(first) = first {
             let line = reader.report().sources.place(first.span).line;
             let (path, key) = (&second.path, &second.key);
-            let message = format!("{path} listens on {key}, and so does {} in line {line}", first.path);
+            let message = format!("{path} listens on {key}, and so does {} on line {line}", first.path);
             reader.report().error(second.span, message);
         }
     }

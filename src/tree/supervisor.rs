@@ -50,7 +50,7 @@ pub fn spec(
     };
     let retry_after = settings.duration("retry_after");
     if let Some(span) = settings.span("retry_after").filter(|_| exhausted != Exhausted::Park) {
-        vars.report.error(span, "`retry_after` means nothing without `exhausted = \"park\"`");
+        vars.report.error(span, "`retry_after` has no effect without `exhausted = \"park\"`");
     }
     spec::Supervisor {
         strategy,
@@ -155,6 +155,6 @@ fn children_fit_strategy(vars: &mut Variables, written: &Table, strategy: Strate
             .hint("[child.template]");
     }
     if let Some(order) = written.entry("order") {
-        vars.report.error(order.key_span, "`order` means nothing under simple_one_for_one").within(path);
+        vars.report.error(order.key_span, "`order` has no effect under simple_one_for_one").within(path);
     }
 }

@@ -62,22 +62,24 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &Settings, path: &str)
     let Some(entry) = own.entry("unit") else { return };
     if let Some(command) = own.entry("command") {
         let message = format!("{path} has both `command` and `unit`");
-        vars.report.error(command.key_span, message).hint("a unit brings its own command");
+        vars.report.error(command.key_span, message).hint("remove `command`: the unit file defines it");
     }
     if let Some(why) = settings.text("unit").and_then(|unit| wrong(&unit)) {
-        let hint = "the whole name of a service: \"nginx.service\", \"getty@tty1.service\"";
+        let hint = "the full name of a service: \"nginx.service\", \"getty@tty1.service\"";
         vars.report.error(entry.value.span, format!("{path}: {why}")).hint(hint);
     }
     for key in IN_ITS_FILE {
         if let Some(entry) = own.entry(key) {
             let message = format!("{path}: `{key}` does not apply to a unit");
-            vars.report.error(entry.key_span, message).hint("it belongs into the file of the unit");
+            vars.report.error(entry.key_span, message).hint("set it in the unit file instead");
         }
     }
     for (table, key) in [("ready", "fd"), ("ready", "log"), ("health", "watchdog")] {
         if let Some(entry) = own.get(table).and_then(|value| value.table()?.entry(key)) {
             let message = format!("{path}: `{table}.{key}` does not apply to a unit");
-            vars.report.error(entry.key_span, message).hint("systemd has the descriptors of its process");
+            vars.report
+                .error(entry.key_span, message)
+                .hint("remove it: systemd owns the file descriptors of the unit's process");
         }
     }
 }
@@ -86,10 +88,12 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &Settings, path: &str)
 fn wrong(unit: &str) -> Option<String> {
     let allowed = |c: char| c.is_ascii_alphanumeric() || ":-_.\\@".contains(c);
     let Some(stem) = unit.strip_suffix(".service").filter(|stem| !stem.is_empty()) else {
-        return Some(format!("{unit:?} is no service"));
+        return Some(format!("{unit:?} is not a service unit"));
     };
     match stem {
-        _ if !stem.chars().all(allowed) || unit.len() > 255 => Some(format!("{unit:?} is no name of a unit")),
+        _ if !stem.chars().all(allowed) || unit.len() > 255 => {
+            Some(format!("{unit:?} is not a valid unit name"))
+        }
         _ if stem.ends_with('@') => Some(format!("{unit:?} is a template, which runs only as an instance")),
         _ => None,
     }

@@ -161,7 +161,7 @@ pub fn parse(report: &mut Report, file: FileId) -> Table {
         }
         let twice = if message == "duplicate key" { first_one(&text, &range) } else { None };
         let message =
-            message + &twice.map(|line| format!("; the first one is in line {line}")).unwrap_or_default();
+            message + &twice.map(|line| format!("; the first one is on line {line}")).unwrap_or_default();
         report.error(span(file, &range), message).maybe_hint(remedy(&text, &range));
     }
     let mut convert = Convert { report, file, text: &text };
@@ -194,12 +194,12 @@ fn remedy(text: &str, range: &std::ops::Range<usize>) -> Option<String> {
     };
     if odd(first) {
         return Some(format!(
-            "write an ordinary blank: here stands U+{:04X}, which looks like one",
+            "use an ordinary space: this character is U+{:04X}, which only looks like one",
             first as u32
         ));
     }
     if line.starts_with("```") {
-        return Some("leave it out: it belongs to Markdown".to_owned());
+        return Some("leave it out: it is Markdown syntax".to_owned());
     }
     if first == ':' {
         return Some("write =".to_owned());
@@ -262,7 +262,7 @@ impl Convert<'_> {
             }
             DeValue::Integer(_) if is_octal(&self.text[range.clone()]) => {
                 let digits = &self.text[range.clone()];
-                let message = format!("`{digits}` is no number in TOML: it begins with 0");
+                let message = format!("`{digits}` is not a valid TOML number: it begins with 0");
                 self.report.error(at, message).hint(format!("write \"{digits}\""));
                 Data::Text(digits.to_owned())
             }
@@ -289,8 +289,7 @@ impl Convert<'_> {
     /// In comments anything may stand; elsewhere it would arrive as something else.
     fn utf8(&mut self, at: Span, text: &str) {
         if let Some(byte) = text.chars().find_map(encoding::raw_byte) {
-            let message =
-                format!("the byte 0x{byte:02X} here is not UTF-8: the file is in Latin-1 or the like");
+            let message = format!("the byte 0x{byte:02X} here is not UTF-8: the file may be in Latin-1");
             self.report.error(at, message).hint("save the file as UTF-8");
         }
     }
@@ -314,7 +313,7 @@ impl Convert<'_> {
                 .error(table.span, "an inline table over several lines is not TOML 1.0")
                 .hint("keep it on one line, or write dotted keys or a [header]");
         } else if self.text.get(at..table.span.end as usize).is_some_and(|rest| rest.contains(',')) {
-            self.report.error(table.span, "a comma behind the last entry of an inline table is not TOML 1.0");
+            self.report.error(table.span, "a trailing comma in an inline table is not TOML 1.0");
         }
     }
 

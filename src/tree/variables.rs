@@ -228,7 +228,7 @@ impl Variables {
     pub fn text(&mut self, span: Span, text: &str, context: &Context<'_>) -> Option<String> {
         match self.replace(span, text, context)? {
             Datum::List(_) => {
-                self.report.error(span, "a list of strings where one string is wanted");
+                self.report.error(span, "expected one string, found a list of strings");
                 None
             }
             datum => Some(datum.to_string()),
@@ -283,7 +283,8 @@ impl Variables {
                 return Ok(escape(datum, context.mode));
             }
             if let Datum::List(_) = datum {
-                let message = "a list can only be an element or a word of its own, not a part of a string";
+                let message =
+                    "a list can only be used as a whole element or argument, not as part of a string";
                 return Err(here(dollar..end, message));
             }
             out.push_str(&escape(datum, context.mode).to_string());
@@ -364,13 +365,13 @@ impl Variables {
                 if name.starts_with("arg.") && context.mode == Mode::Template {
                     return Err(here(
                         range.clone(),
-                        format!("`{name}` is a text; it cannot be computed with"),
+                        format!("`{name}` is a string and cannot be used in arithmetic"),
                     ));
                 }
                 let datum = self.name(span, name, range.clone(), context)?;
                 datum
                     .integer()
-                    .ok_or_else(|| here(range.clone(), format!("`{name}` is {datum:#}, no integer")))
+                    .ok_or_else(|| here(range.clone(), format!("`{name}` is {datum:#}, not an integer")))
             }
         }
     }
@@ -400,10 +401,10 @@ impl Variables {
                 }),
             },
             ("arg", Some(_)) if context.mode == Mode::Template => Ok(Datum::Text(format!("${{{name}}}"))),
-            ("arg", Some(_)) => Err(here(range, format!("`{name}` is known only in a template"))),
+            ("arg", Some(_)) => Err(here(range, format!("`{name}` is available only in a template"))),
             ("tree", None) => match &self.tree {
                 Some(tree) => text(tree),
-                None => Err(here(range, "`tree` is the id of the root; it is not known here")),
+                None => Err(here(range, "`tree` is the id of the root and is not available here")),
             },
             ("host", None) => text(&self.host),
             ("dir", None) => {
@@ -415,7 +416,9 @@ impl Variables {
                 Some((id, path)) => text(if first == "id" { id } else { path }),
                 None => Err(here(
                     range,
-                    format!("`{first}` is that of the worker that uses the value; there is none here"),
+                    format!(
+                        "`{first}` refers to the service that uses the value, and there is no service here"
+                    ),
                 )),
             },
             _ => match self.variable(scope, name).map_err(|fault| fault.moved(range.start))? {
@@ -461,7 +464,7 @@ impl Variables {
                 let chain = self.chain[from..].join(" -> ");
                 return Err(here(
                     0..name.len(),
-                    format!("variable `{name}` is made of itself: {chain} -> {name}"),
+                    format!("variable `{name}` refers to itself: {chain} -> {name}"),
                 ));
             }
             State::Written(value) => value,

@@ -16,63 +16,65 @@ use crate::tree::{self, Files};
 /// What all of them are asked.
 #[derive(clap::Args)]
 pub struct Common {
-    /// The tree file [default: standard output]
+    /// Write the tree to this file [default: standard output]
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
-    /// Id of the tree [default: by the file]
+    /// Id of the tree [default: derived from the input file]
     #[arg(long, value_name = "ID")]
     id: Option<String>,
-    /// Overwrite a tree file that says something else
+    /// Overwrite an existing tree file with different content
     #[arg(long, requires = "output")]
     force: bool,
 }
 
-/// Make a tree of a supervisord.conf
+/// Convert a supervisord.conf to a tree file
 ///
-/// With the files it includes. What has no counterpart is listed here and in
-/// comments of the tree; the exit status is 0 only if there is nothing.
+/// Included files are converted too. Settings that have no equivalent are
+/// reported and noted in comments in the tree. The exit status is 0 only if
+/// everything was imported.
 #[derive(clap::Args)]
 pub struct Supervisord {
-    /// supervisord.conf
+    /// The supervisord configuration file
     #[arg(value_name = "CONF")]
     file: PathBuf,
     #[command(flatten)]
     common: Common,
 }
 
-/// Make a tree of a Procfile
+/// Convert a Procfile to a tree file
 ///
-/// With its .env, and ports as foreman gives them. What was passed over is
-/// listed; the exit status is 0 only if there is nothing.
+/// The .env file is read too, and ports are assigned as foreman assigns them.
+/// Skipped lines are reported. The exit status is 0 only if everything was
+/// imported.
 #[derive(clap::Args)]
 pub struct Procfile {
-    /// Procfile
+    /// The Procfile to convert
     #[arg(value_name = "PROCFILE", default_value = "Procfile")]
     file: PathBuf,
-    /// How many of each type: all=1,web=2
+    /// Number of processes of each type, such as all=1,web=2
     #[arg(short = 'm', long, value_name = "TYPE=N,...", default_value = "")]
     formation: String,
     /// First port [default: PORT, else 5000]
     #[arg(short, long, value_name = "PORT", value_parser = clap::value_parser!(u32).range(1..=60_000))]
     port: Option<u32>,
-    /// File with variables [default: .env beside it]
+    /// Environment file [default: .env next to the Procfile]
     #[arg(short, long, value_name = "FILE")]
     env: Vec<PathBuf>,
     #[command(flatten)]
     common: Common,
 }
 
-/// Make a tree of a compose file
+/// Convert a Compose file to a tree file
 ///
-/// A service with an image runs as a container in the foreground. What has no
-/// counterpart is listed here and in comments of the tree; the exit status is 0
-/// only if there is nothing.
+/// A service with an image runs as a container in the foreground. Settings that
+/// have no equivalent are reported and noted in comments in the tree. The exit
+/// status is 0 only if everything was imported.
 #[derive(clap::Args)]
 pub struct Compose {
-    /// compose.yaml
+    /// The Compose file, such as compose.yaml
     #[arg(value_name = "COMPOSE")]
     file: PathBuf,
-    /// Program for containers [default: what is here]
+    /// Container runtime [default: the one that is installed]
     #[arg(long, value_name = "PROGRAM", value_parser = ["docker", "podman"])]
     engine: Option<String>,
     #[command(flatten)]
@@ -132,9 +134,9 @@ fn finish(file: &Path, common: &Common, imported: Result<Imported, Vec<String>>)
         report::say(format_args!("left: {left}"));
     }
     report::say(match imported.left.len() {
-        0 => "everything was taken over".to_owned(),
-        1 => "1 thing was not taken over".to_owned(),
-        n => format!("{n} things were not taken over"),
+        0 => "everything was imported".to_owned(),
+        1 => "1 item was not imported".to_owned(),
+        n => format!("{n} items were not imported"),
     });
     Ok(if imported.left.is_empty() { Code::Done } else { Code::Failed })
 }
@@ -155,7 +157,7 @@ fn check(file: &Path, output: Option<&Path>, imported: &Imported) -> Result<(), 
     let lines: String = diagnostics.iter().map(|diagnostic| format!("{diagnostic}\n")).collect();
     report::print(&lines);
     let message = format!(
-        "cannot import {}: the tree of it has {}; nothing was written",
+        "cannot import {}: the resulting tree has {}; nothing was written",
         file.display(),
         summary(&diagnostics)
     );
@@ -169,8 +171,8 @@ fn write(output: &Path, text: &str, force: bool) -> Result<(), Failure> {
     let old =
         fs::metadata(output).is_ok_and(|there| there.is_file()).then(|| fs::read(output).ok()).flatten();
     if old.is_some_and(|old| old != text.as_bytes()) && !force {
-        return Err(Failure::new(Code::Failed, cannot(&"it is there and says something else"))
-            .hint("another --output, or --force"));
+        return Err(Failure::new(Code::Failed, cannot(&"it already exists with different content"))
+            .hint("choose another --output, or use --force"));
     }
     // Passwords in it are no business of everybody.
     let mode = if text.contains("environment = {") { 0o640 } else { 0o644 };

@@ -51,7 +51,7 @@ const SWITCHES: &[(&str, &str)] =
     &[("init", "--init"), ("privileged", "--privileged"), ("read_only", "--read-only"), ("tty", "--tty")];
 
 /// What to do where devices are asked for by what they can.
-const GPUS: &str = "say `--gpus all` or `--device` in the `options` of the container";
+const GPUS: &str = "add `--gpus all` or `--device` to the `options` of the container";
 
 /// Keys that are read elsewhere, or that mean nothing here.
 const ELSEWHERE: &[&str] = &[
@@ -258,11 +258,13 @@ impl Project<'_> {
             let known = [ONE, MANY, SWITCHES].iter().any(|all| all.iter().any(|(name, _)| name == key));
             match &**key {
                 "build" => {}
-                "logging" => {
-                    self.note(value.line, "logging", "woodward keeps its lines: `output` says where")
-                }
+                "logging" => self.note(
+                    value.line,
+                    "logging",
+                    "woodward collects the output; configure it with `output`",
+                ),
                 "gpus" => self.leave(node, value.line, key, GPUS),
-                "develop" => self.note(value.line, key, "it is for `docker compose watch`"),
+                "develop" => self.note(value.line, key, "it applies only to `docker compose watch`"),
                 "deploy" => {
                     for (key, value) in value.pairs() {
                         let devices = value.get("reservations").and_then(|all| all.get("devices"));
@@ -271,7 +273,12 @@ impl Project<'_> {
                             "resources" => devices.into_iter().for_each(|devices| {
                                 self.leave(node, devices.line, "deploy.resources.reservations.devices", GPUS);
                             }),
-                            _ => self.leave(node, value.line, &format!("deploy.{key}"), "it is for a swarm"),
+                            _ => self.leave(
+                                node,
+                                value.line,
+                                &format!("deploy.{key}"),
+                                "it applies only to a swarm",
+                            ),
                         }
                     }
                 }
@@ -331,7 +338,7 @@ impl Project<'_> {
                         node,
                         entry.line,
                         &format!("{kind}: {name}"),
-                        "only those that are a file can be mounted",
+                        "only file-based entries can be mounted",
                     ),
                 }
             }
@@ -367,7 +374,7 @@ impl Project<'_> {
         }
         add(format!(" {}", directory.display()));
         let place = self.place(build.line);
-        let why = format!("woodward builds no images; before the first start: {command}");
+        let why = format!("woodward does not build images; before the first start, run: {command}");
         node.comments.push(super::super::comment(&place, "build", &why));
         self.out.left.push(super::Remark { place, what: "build".to_owned(), why });
     }

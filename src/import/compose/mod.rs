@@ -117,7 +117,7 @@ impl Project<'_> {
             && let Some(more) = self.file(&over)
         {
             merge::over(&mut top, more);
-            self.note(0, &over.display().to_string(), "it is laid over the file, as compose does");
+            self.note(0, &over.display().to_string(), "merged into the file, as compose does");
         }
         self.extend(&mut top);
         let known = self.known();
@@ -214,7 +214,7 @@ impl Project<'_> {
         let name = self.asked.id.clone().unwrap_or_else(|| self.name.clone());
         let mut root = Node { id: id(&name), ..Node::default() };
         root.comments = vec![
-            "Made of a compose file by `woodward import compose`. Lines that begin with \"left:\" were not taken over.".to_owned(),
+            "Generated from a compose file by `woodward import compose`. Lines that begin with \"left:\" were not imported.".to_owned(),
         ];
         root.set("order", string("dependencies"));
         root.set("defaults.shutdown", string("10s"));
@@ -222,7 +222,7 @@ impl Project<'_> {
         self.above(&mut root);
         let services = self.top.get("services").cloned().unwrap_or_default();
         if services.pairs().is_empty() {
-            self.refuse(services.line, "there is no service in it");
+            self.refuse(services.line, "the file has no services");
             return root;
         }
         let containers = services.pairs().iter().map(|(_, service)| service::replicas(service) as usize);
@@ -263,8 +263,8 @@ impl Project<'_> {
             match &*key {
                 "version" | "name" | "services" | "networks" | "volumes" | "secrets" | "configs" => {}
                 key if key.starts_with("x-") => {}
-                "include" => self.leave(root, value.line, "include", "import that file as a tree of its own"),
-                _ => self.leave(root, value.line, &key, "no part of a compose file that is known"),
+                "include" => self.leave(root, value.line, "include", "import that file as a separate tree"),
+                _ => self.leave(root, value.line, &key, "not a known part of a compose file"),
             }
         }
     }
@@ -339,7 +339,7 @@ impl Project<'_> {
                     }
                 }
                 _ => {
-                    let why = "make that network yourself, and say `external: true`";
+                    let why = "create that network manually, and set `external: true`";
                     self.leave(node, value.line, &format!("networks.{name}.{key}"), why);
                 }
             }

@@ -83,11 +83,11 @@ impl Project<'_> {
     pub(super) fn service(&mut self, name: &str, service: &Yaml, networks: bool) -> Vec<Node> {
         let count = replicas(service);
         if count == 0 {
-            self.note(service.line, name, "none of it is asked for");
+            self.note(service.line, name, "it has no replicas");
         }
         if count > 1 && said_of(service, "container_name").is_some() {
             // Each would remove the one before it.
-            self.refuse(service.line, format!("{name}: {count} containers cannot have one container_name"));
+            self.refuse(service.line, format!("{name}: {count} containers cannot share one container_name"));
         }
         let child = self.children[name].clone();
         let mut nodes = Vec::new();
@@ -157,7 +157,7 @@ impl Project<'_> {
             self.note(
                 service.line,
                 name,
-                "others wait until it is healthy, and the file has no check for it: they wait until it runs",
+                "other services wait for it to be healthy, but the file has no health check for it: they wait until it is running",
             );
         }
     }
@@ -190,7 +190,7 @@ impl Project<'_> {
         }
         for (key, value) in service.pairs() {
             if !KNOWN.contains(&&**key) && !key.starts_with("x-") {
-                self.leave(node, value.line, key, "it is about containers, and this service has no image");
+                self.leave(node, value.line, key, "it applies to containers, and this service has no image");
             }
         }
     }
@@ -251,7 +251,7 @@ impl Project<'_> {
                 self.note(
                     entry.line,
                     name,
-                    "it is not there yet: until it is, the service starts without its variables",
+                    "the file does not exist yet: until it does, the service starts without its variables",
                 );
             }
             if file.is_file() {
@@ -296,7 +296,7 @@ impl Project<'_> {
         }
         if !names.is_empty() {
             let why = format!(
-                "a tree would read {} differently, so the values stand in it: mind who may read that",
+                "woodward would parse {} differently, so the values were copied into the tree: check who can read the tree file",
                 names.join(", ")
             );
             self.note(entry.line, name, &why);
@@ -322,7 +322,7 @@ impl Project<'_> {
             "no" | "false" | "none" | "" => node.set("restart", string("temporary")),
             _ => self.refuse(
                 service.line,
-                format!("{name}: restart: {given}: not no, always, on-failure or unless-stopped"),
+                format!("{name}: restart: {given}: expected no, always, on-failure or unless-stopped"),
             ),
         }
     }
@@ -332,8 +332,10 @@ impl Project<'_> {
         let grace =
             given.map_or(Some(Duration::from_secs(10)), |given| duration(given.text().unwrap_or_default()));
         let Some(grace) = grace else {
-            return self
-                .refuse(given.map_or(0, |given| given.line), "stop_grace_period: no duration such as 1m30s");
+            return self.refuse(
+                given.map_or(0, |given| given.line),
+                "stop_grace_period: expected a duration such as 1m30s",
+            );
         };
         if given.is_some() {
             node.set("shutdown", string(&durations::show(grace)));
@@ -352,7 +354,11 @@ impl Project<'_> {
             return None;
         }
         let Some(test) = given.get("test") else {
-            self.note(given.line, "healthcheck", "its test is the image's own, which is not known here");
+            self.note(
+                given.line,
+                "healthcheck",
+                "it uses the image's own test, which the import cannot read",
+            );
             return None;
         };
         let words = test.texts();
@@ -363,7 +369,7 @@ impl Project<'_> {
             (_, ["CMD-SHELL", rest @ ..]) => shell(&rest.join(" ")),
             (_, ["CMD", rest @ ..]) => rest.iter().map(|word| (*word).to_owned()).collect(),
             _ => {
-                self.refuse(test.line, "healthcheck: test begins with neither CMD, CMD-SHELL nor NONE");
+                self.refuse(test.line, "healthcheck: test must begin with CMD, CMD-SHELL or NONE");
                 return None;
             }
         };
@@ -374,7 +380,7 @@ impl Project<'_> {
             time.unwrap_or_else(|| {
                 self.refuse(
                     given.map_or(0, |given| given.line),
-                    format!("healthcheck: {key}: no duration such as 1m30s"),
+                    format!("healthcheck: {key}: expected a duration such as 1m30s"),
                 );
                 Duration::ZERO
             })

@@ -200,7 +200,7 @@ impl Reader<'_> {
             for key in ["stdout_events_enabled", "stderr_events_enabled"] {
                 if self.flag(section, key, false) {
                     let place = section.keys[key].place.clone();
-                    let why = "lines are no events; `woodward logs --follow --json` has them";
+                    let why = "output lines are not events; use `woodward logs --follow --json`";
                     self.leave(node, &place, key, why);
                 }
             }
