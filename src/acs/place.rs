@@ -119,7 +119,7 @@ fn channels(report: &mut Report, deployment: &Deployment) {
     for name in all {
         if !name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c)) {
             let message = format!("\"{name}\" is not a valid name for a notification service");
-            report.placeless(Severity::Error, message).hint("letters, digits, _, - and .");
+            report.placeless(Severity::Error, message).hint("use only letters, digits, _, - and .");
         } else if !ids.insert(name.to_ascii_lowercase()) {
             report.placeless(Severity::Error, format!("two notification services are called {name}"));
         }
@@ -150,7 +150,7 @@ fn manager(report: &mut Report, deployment: &Deployment, options: &Options) -> S
         Some(host) if is_name(&host) => short(&host, &options.here),
         Some(host) => {
             let message = format!("the manager's host \"{host}\" is not a valid host name");
-            report.placeless(Severity::Error, message).hint("letters, digits, - and .");
+            report.placeless(Severity::Error, message).hint("use only letters, digits, - and .");
             options.here.clone()
         }
         None => {
@@ -185,7 +185,7 @@ fn host(
     };
     if !is_name(&host) {
         let message = format!("{} is on \"{host}\", which is not a valid host name", container.name);
-        report.error(container.place, message).hint("letters, digits, - and .");
+        report.error(container.place, message).hint("use only letters, digits, - and .");
         return None;
     }
     let host = if is_local(&host) { manager.to_owned() } else { short(&host, &options.here) };
@@ -384,8 +384,11 @@ fn ports(
             "{host} has {} containers, but instance {instance} has ports for {places} per host",
             all.len()
         );
-        let hint =
-            if instance == 0 { "distribute them with --host NAME=HOST" } else { "--instance 0 has 500" };
+        let hint = if instance == 0 {
+            "distribute them with --host NAME=HOST"
+        } else {
+            "use --instance 0, which has ports for 500"
+        };
         match deployment.container(&first.name) {
             Some(container) => report.error(container.place, message).hint(hint),
             None => report.placeless(Severity::Error, message).hint(hint),

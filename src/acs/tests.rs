@@ -93,7 +93,7 @@ fn instances_but_the_first_have_25_ports_on_a_host() {
     let many = containers(&names, "ImplLang='cpp'");
     assert_eq!(
         refused(&many, &options(3)),
-        "gas01 has 26 containers, and instance 3 has ports for 25 on a host\n"
+        "gas01 has 26 containers, but instance 3 has ports for 25 per host\n"
     );
     assert!(import(&many, &options(0)).is_ok());
     let mut spread = options(3);

@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn what_cannot_be_read_is_said_with_its_place() {
         let error = decode(b"<?xml version=\"1.0\" encoding=\"EBCDIC\"?>").expect_err("unknown");
-        assert_eq!((error.at, error.message.as_str()), (30, "the encoding EBCDIC is not read"));
+        assert_eq!((error.at, error.message.as_str()), (30, "the encoding EBCDIC is not supported"));
         let error = decode(b"<a>\xfc</a>").expect_err("Latin-1 without saying so");
         assert_eq!((error.at, error.message.as_str()), (3, "byte 0xfc is not UTF-8"));
     }

@@ -391,17 +391,16 @@ async fn a_tree_file_has_its_tasks_and_checks_filled_in() {
     assert_eq!(row(&running, "site/poller").kind, Kind::Task);
     running.stop().await.unwrap();
     let refused = |builder: Builder| async move { builder.start().await.map(drop).unwrap_err().to_string() };
-    let missing = "cannot build site/poller: it is a task, and the program has none for it";
+    let missing = "cannot build site/poller: it is a task, but the program does not define it";
     assert_eq!(refused(read()).await, missing);
-    let surplus =
-        "cannot build site: the program has a task \"pollen\", the tree has not; it has site/poller";
+    let surplus = "cannot build site: the program defines a task \"pollen\" that is not in the tree; the tree has site/poller";
     assert_eq!(refused(read().task("pollen", poller)).await, surplus);
     std::fs::write(file.path(), "id = \"site\"\n[[child]]\nid = \"a\"\nkind = \"task\"\nuser = \"x\"\n")
         .unwrap();
     let error = Builder::read(file.path()).map(drop).unwrap_err().to_string();
-    assert!(error.contains("site/a: `user` means nothing to a task"), "{error}");
+    assert!(error.contains("site/a: `user` does not apply to a task"), "{error}");
     let outside = crate::tree::load(file.path(), &crate::tree::Options::default()).unwrap_err();
-    assert!(outside[0].message.contains("only the program that has this tree in it"), "{outside:?}");
+    assert!(outside[0].message.contains("only a program that embeds this tree"), "{outside:?}");
 }
 
 #[tokio::test]
@@ -428,23 +427,23 @@ async fn trees_that_make_no_sense_are_not_started() {
     check(t().child(patient("a")).child(patient("a")), "cannot build t: two children are called \"a\"").await;
     check(
         t().child(patient("a/b")),
-        "cannot build t/a/b: \"a/b\" is no id; allowed: letters, digits and _.:@-",
+        "cannot build t/a/b: \"a/b\" is not a valid id; allowed: letters, digits and _.:@-",
     )
     .await;
     check(t().child(Service::new("a", [] as [&str; 0])), "cannot build t/a: its command is empty").await;
     check(
         t().child(patient("a").after(["b"])),
-        "cannot build t: no child is called \"b\", but another one is after it",
+        "cannot build t: a child is after \"b\", which does not exist",
     )
     .await;
     check(
         t().child(patient("a").after(["b"])).child(patient("b").after(["a"])),
-        "cannot build t: its children are after each other in a circle",
+        "cannot build t: its children have a dependency cycle",
     )
     .await;
     check(
         t().child(Supervisor::new("s").child(patient("a").significant())),
-        "cannot build t/s: \"a\" is significant, but permanent or without an auto_shutdown",
+        "cannot build t/s: \"a\" is significant, but it is permanent or its supervisor has no auto_shutdown",
     )
     .await;
 }

@@ -115,7 +115,7 @@ mod tests {
             }
         };
         check("a%(n)s-%(n)02d-%(n)3d-100%%", Ok("a7-07-  7-100%"));
-        check("date +%d", Err("%% is one"));
+        check("date +%d", Err("use %% for a percent sign"));
         check("%(m)s", Err("no such name"));
     }
 

@@ -109,6 +109,6 @@ mod tests {
         };
         refused("${N:?say it}", "N must be set: say it");
         refused("${A", "never closed");
-        refused("${A!}", "behind the name");
+        refused("${A!}", "after the name");
     }
 }

@@ -133,12 +133,12 @@ mod tests {
         check("/usr/sbin/sshd -e", Some("sshd -D"));
         check("/usr/sbin/sshd -De", None);
         check("postfix start-fg", None);
-        check("redis-server --daemonize yes", Some("the same with --daemonize no"));
+        check("redis-server --daemonize yes", Some("the same command with --daemonize no"));
         check("redis-server --port 6379", None);
         check("nginx -c /no/such/file", None);
         check("python3 -m http.server", None);
         let script = |text: &str| instead(&["sh", "-c", text].map(str::to_owned));
-        assert_eq!(script("serve --port 80 &"), Some("the same without the last &"));
+        assert_eq!(script("serve --port 80 &"), Some("the same command without the final &"));
         assert_eq!(script("serve & wait"), None);
     }
 

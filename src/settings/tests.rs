@@ -84,7 +84,7 @@ fn everything_wrong_is_said_with_its_place_and_what_is_allowed() {
         (format!("{}:4:1: error: memory_facts: \"1K\" is out of range", file.display()), "64K to 1G"),
         (format!("{}:5:1: error: format: unknown value", file.display()), "did you mean \"json\"?"),
         (format!("{}:1:", broken.display()), "error"),
-        ("WOODWARD_EVICT_WITHIN: error: ".to_owned(), "no duration"),
+        ("WOODWARD_EVICT_WITHIN: error: ".to_owned(), "not a duration"),
         ("--set colour=red: error: unknown key `colour`".to_owned(), "allowed: trees, "),
     ];
     assert_eq!(refused.0.len(), expected.len(), "{refused}");

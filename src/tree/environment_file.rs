@@ -256,7 +256,7 @@ mod tests {
     fn everything_wrong_is_said_without_a_value() {
         let parsed = parse("A=secret\nno sense\n- B=1\nC=\"x");
         let expected =
-            ["line 2: no `=`", "line 3: no name of a variable before `=`", "line 4: a quote is never closed"];
+            ["line 2: no `=`", "line 3: no variable name before `=`", "line 4: a quote is never closed"];
         assert_eq!(parsed.wrong, expected);
     }
 

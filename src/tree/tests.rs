@@ -97,7 +97,7 @@ mod cut {
     #[test]
     fn what_cannot_be_cut_is_said_with_what_can() {
         let error = at(&plan(), "t/s/b").unwrap_err();
-        assert_eq!((error.why, error.instead.as_deref()), ("it is no supervisor", Some("t/s")));
+        assert_eq!((error.why, error.instead.as_deref()), ("it is not a supervisor", Some("t/s")));
         let error = at(&plan(), "t/x").unwrap_err();
         assert_eq!(error.why, "no such path");
         assert!(at(&plan(), "tt/s").is_err());

@@ -172,6 +172,6 @@ fn what_goes_into_the_background_is_named() {
     );
     check(&bed, &["status"], 0, &["went into the background"]);
     let file = bed.path().join("tree.toml").display().to_string();
-    check(&bed, &["check", &file], 0, &["sh goes into the background", "without the last &"]);
+    check(&bed, &["check", &file], 0, &["sh goes into the background", "without the final &"]);
     bed.stop();
 }

@@ -212,13 +212,13 @@ fn what_was_changed_by_hand_is_not_overwritten_unless_forced() {
     let changed = site.text("gas01").replace("intensity = 5", "intensity = 6");
     fs::write(site.tree("gas01"), &changed).expect("a change by hand");
     let output = [
-        "changed by hand, and differs",
+        "edited manually, and differs",
         "-",
-        "hint: move the changes to OUT/gas01/acs.d/site.toml, or --force",
+        "hint: move the changes to OUT/gas01/acs.d/site.toml, or use --force",
     ];
     site.import(&[], 1, &output);
     assert_eq!(site.text("gas01"), changed);
-    site.import(&["--force"], 0, &["changed by hand"]);
+    site.import(&["--force"], 0, &["edited manually"]);
     site.import(&["--check"], 0, &["no tree changes"]);
 
     fs::write(site.tree("gas01"), "id = \"mine\"\n").expect("a tree of somebody else");

@@ -43,7 +43,7 @@ fn a_supervisord_conf_becomes_a_tree_that_runs() {
          [program:later]\ncommand=sleep 1000\nautostart=false\n",
     );
     let (code, output) = import(&bed, &["supervisord", "site.conf", "-o", "site.toml"]);
-    has(&output, &["[eventlistener:mail]", "1 thing was not taken over", "woodward has a socket of its own"]);
+    has(&output, &["[eventlistener:mail]", "1 item was not imported", "woodward has its own control socket"]);
     assert_eq!(code, 1, "{output}");
     let tree = bed.read("site.toml");
     has(
@@ -147,7 +147,7 @@ fn a_compose_file_becomes_a_tree_that_runs() {
             "compose.yaml:27: build: ",
             "docker build -t shop-old -f ",
             "profiles debug",
-            "1 thing was not taken over",
+            "1 item was not imported",
         ],
     );
     let path = format!("{}:{}", bed.path().join("bin").display(), std::env::var("PATH").unwrap_or_default());
@@ -221,7 +221,7 @@ fn a_service_finds_in_its_env_files_what_compose_finds_there() {
     assert_eq!(code, 0, "{output}");
     has(
         &output,
-        &["a.env: a tree would read URL, OLD differently", "b.env: a tree would read RAW differently"],
+        &["a.env: woodward would parse URL, OLD differently", "b.env: woodward would parse RAW differently"],
     );
     assert!(!bed.read("shop.toml").contains("s3c"), "what needs not stand in the tree does not");
     bed.run(&["shop.toml"]);
@@ -274,7 +274,7 @@ fn what_cannot_be_imported_is_refused_with_all_its_places() {
         &["file:2: a depends on b: no such service"],
     );
     check("compose", b"services: [\n", &["cannot read file: "]);
-    check("procfile", b"nothing\n", &["there is no NAME: COMMAND in it"]);
+    check("procfile", b"nothing\n", &["the file has no NAME: COMMAND line"]);
 }
 
 #[test]

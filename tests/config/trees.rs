@@ -53,7 +53,7 @@ fn compare(beside: &Path, actual: &str, wrong: &mut Vec<String>) {
 
 /// Returns false for warnings that depend on the cgroup controllers, the container runtimes or the user of this host.
 fn is_the_same_everywhere(diagnostic: &Diagnostic) -> bool {
-    let engine = Engine::ALL.map(|engine| format!("program {} is not found", engine.name()));
+    let engine = Engine::ALL.map(|engine| format!("program {} was not found", engine.name()));
     let host = ["controller", "without root", "only root"];
     !host.iter().any(|text| diagnostic.message.contains(text))
         && !engine.iter().any(|text| diagnostic.message.contains(text))
@@ -90,17 +90,19 @@ fn trees_of_one_node_that_contradict_each_other_are_refused() {
     check(["nodes = [\"a\", \"b\"]\nwith = [\"g1\"]", "nodes = [\"b\"]"], &[]);
     check(
         ["nodes = [\"a\"]\ntiming = \"fast\"", "nodes = [\"a\"]"],
-        &["g0 has the timing 200ms/1s200ms/1s500ms and g1 500ms/2s500ms/3s: a node has one"],
+        &[
+            "g0 has the timing 200ms/1s200ms/1s500ms and g1 has 500ms/2s500ms/3s: all groups on a node must use the same timing",
+        ],
     );
     let address = "nodes = [\"a\"]\naddress = [\"10.0.0.5/24 dev eth0\"]";
     check([address, address], &["g0 and g1 both have the address 10.0.0.5"]);
     check(
         ["nodes = [\"a\"]\nwith = [\"g1\"]", "nodes = [\"a\"]\napart = [\"g0\"]"],
-        &["g1 must be apart from g0, and `with` wants both on one node"],
+        &["g1 must be apart from g0, but `with` requires both on one node"],
     );
     check(
         ["nodes = [\"a\"]\nwith = [\"g1\"]", "nodes = [\"b\"]"],
-        &["g0, g1 are to be together, and no node is in all their `nodes`"],
+        &["g0, g1 must run together, but their `nodes` have no node in common"],
     );
 }
 

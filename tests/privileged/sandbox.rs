@@ -339,7 +339,7 @@ fn without_root_landlock_and_user_namespaces_do_what_they_can() {
     wait_until_said(&bed);
     assert_eq!(field(&status_of(bed.pid("t/s")), "NoNewPrivs"), "1");
     assert!(bed.output().contains("beside") && !bed.output().contains("wrote it"), "{}", bed.output());
-    assert!(bed.output().contains("without root Landlock holds them"), "{}", bed.output());
+    assert!(bed.output().contains("without root this is enforced by Landlock"), "{}", bed.output());
     assert!(fs::remove_file(&seen).is_ok());
     bed.stop();
 
@@ -362,7 +362,7 @@ fn without_root_landlock_and_user_namespaces_do_what_they_can() {
         "id = \"t\"\n[[child]]\nid = \"s\"\ncommand = \"sleep 9\"\ncapabilities = [\"CAP_CHOWN\"]\nbackoff = { immediate = 0, first = \"10m\", max = \"10m\" }\n",
     );
     bed.wait("the failed start", |bed| bed.state("t/s") == "backoff");
-    assert!(bed.output().contains("only root can give capabilities"), "{}", bed.output());
+    assert!(bed.output().contains("only root can grant capabilities"), "{}", bed.output());
     bed.wait("it to be told", |bed| {
         bed.output().contains("start failed: capabilities: Operation not permitted")
     });

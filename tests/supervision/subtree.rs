@@ -84,7 +84,7 @@ fn what_cannot_be_run_alone_starts_nothing() {
         assert!(bed.output().contains(output), "{}", bed.output());
         assert_eq!(bed.leftovers(), [] as [String; 0]);
     }
-    check("t/s/b", 78, "cannot run t/s/b alone: it is no supervisor\nhint: --at t/s\n");
+    check("t/s/b", 78, "cannot run t/s/b alone: it is not a supervisor\nhint: --at t/s\n");
     check("t/z", 78, "cannot run t/z alone: no such path");
     check("../x", 64, "it is not a valid path");
 }

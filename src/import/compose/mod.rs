@@ -424,6 +424,6 @@ mod tests {
     #[test]
     fn several_containers_have_names_of_their_own() {
         let wrong = imported("  web: {image: nginx, container_name: www, scale: 2}\n").expect_err("refused");
-        assert!(wrong[0].contains("web: 2 containers cannot have one container_name"), "{wrong:?}");
+        assert!(wrong[0].contains("web: 2 containers cannot share one container_name"), "{wrong:?}");
     }
 }
