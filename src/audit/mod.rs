@@ -146,7 +146,7 @@ impl Auditor<'_> {
                         record: of,
                         from: fact.at,
                         until: None,
-                        how: "there is no record of its end".to_owned(),
+                        how: "has no recorded stop".to_owned(),
                         lines: (n, None),
                         at_the_latest: None,
                     });
@@ -165,13 +165,13 @@ impl Auditor<'_> {
                 // Before it joins anew, a node has killed all it had.
                 (FactKind::ClusterJoined, Some(life)) => {
                     (life.at_the_latest, life.lines.1) = (Some(fact.at), Some(n));
-                    life.how = "its end is not recorded; its node joined anew later".to_owned();
+                    life.how = "has no recorded stop, but its node rejoined later".to_owned();
                 }
                 (FactKind::DaemonStarted, open) => {
                     let now = fact.word("boot").map(str::to_owned);
                     if let Some(life) = open.filter(|_| boot.is_some() && now.is_some() && boot != now) {
                         (life.at_the_latest, life.lines.1) = (Some(fact.at), Some(n));
-                        life.how = "its end is not recorded; its node was started anew later".to_owned();
+                        life.how = "has no recorded stop, but its node rebooted later".to_owned();
                     }
                     boot = now.or(boot);
                 }
@@ -191,8 +191,8 @@ impl Auditor<'_> {
         if a.record == b.record {
             return match a.lines.1 {
                 Some(end) if end <= b.lines.0 => Order::Proved("order", gap(a.until.unwrap_or(b.from))),
-                Some(_) => Order::Overlap(format!("{names}: the later began before the earlier had ended")),
-                None => Order::Overlap(format!("{names}: the later began, and the earlier has no end")),
+                Some(_) => Order::Overlap(format!("{names}: the later epoch started before the earlier one had stopped")),
+                None => Order::Overlap(format!("{names}: the later epoch started, and the earlier one has no recorded stop")),
             };
         }
         if let (Some(until), true) = (a.until, self.gave_away(a, b)) {
@@ -202,17 +202,17 @@ impl Auditor<'_> {
         match (a.until.map(gap), a.at_the_latest.map(gap)) {
             (Some(gap), _) if gap > error && !self.clocks.jumped(a, b) => Order::Proved("clocks", gap),
             (Some(gap), _) if gap < -error && !self.clocks.jumped(a, b) => Order::Overlap(format!(
-                "{names}: {} began {} ms before {} had ended ({})",
+                "{names}: {} started {} ms before {} had stopped ({})",
                 b.node, -gap, a.node, a.how
             )),
             (Some(_), _) if self.clocks.jumped(a, b) => {
-                Order::Unproved(format!("{names}: a clock was set back meanwhile"))
+                Order::Unproved(format!("{names}: a clock was set back in between"))
             }
             (Some(gap), _) => Order::Unproved(format!(
                 "{names}: {gap} ms apart, and the clocks of these nodes may differ by {error} ms"
             )),
             (None, Some(latest)) if latest > error => Order::Proved("clocks", latest),
-            (None, _) => Order::Unproved(format!("{names}: of the earlier {}{}", a.how, self.silence(a, b))),
+            (None, _) => Order::Unproved(format!("{names}: the earlier epoch {}{}", a.how, self.silence(a, b))),
         }
     }
 
@@ -240,7 +240,7 @@ impl Auditor<'_> {
         let silent = dead.and_then(|fact| fact.number("silent"));
         silent.map_or(String::new(), |ms| {
             format!(
-                "; {} had seen no beat of {} for {ms} ms, which is longer than its right to run",
+                "; {} had seen no heartbeat from {} for {ms} ms, which is longer than the lease",
                 b.node, a.node
             )
         })
@@ -261,7 +261,7 @@ impl Auditor<'_> {
                     fact.is(FactKind::Started) && fact.path.starts_with(&below) && !within(*n)
                 });
             if let Some((_, fact)) = stray {
-                found.push(format!("{} was started on {} outside every epoch", fact.path, record.node));
+                found.push(format!("{} was started on {} outside any epoch", fact.path, record.node));
             }
         }
         found

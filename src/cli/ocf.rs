@@ -135,7 +135,7 @@ fn directory(host: &Host) -> &Path {
 impl Agent {
     fn here() -> Result<Agent, (Rc, String)> {
         let Some(tree) = given("OCF_RESKEY_tree").map(PathBuf::from) else {
-            return Err((Rc::Configured, "the parameter `tree` is missing: a tree file".to_owned()));
+            return Err((Rc::Configured, "the parameter `tree` is missing: set it to the path of a tree file".to_owned()));
         };
         let words = given("OCF_RESKEY_vars").unwrap_or_default();
         let wrong = |why: &str| (Rc::Configured, format!("the parameter `vars` cannot be read: {why}"));
@@ -161,11 +161,11 @@ impl Agent {
 
     fn plan(&self) -> Result<Plan, (Rc, String)> {
         if !self.tree.exists() {
-            return Err((Rc::Installed, format!("there is no {} on this node", self.tree.display())));
+            return Err((Rc::Installed, format!("{} does not exist on this node", self.tree.display())));
         }
         // What is wrong has been said on standard error, with its places.
         let (plans, _) = trees::plans(&self.trees()).map_err(|failure| (Rc::Args, failure.message))?;
-        plans.into_iter().next().ok_or_else(|| (Rc::Args, "there is no tree in it".to_owned()))
+        plans.into_iter().next().ok_or_else(|| (Rc::Args, "it contains no tree".to_owned()))
     }
 
     /// The daemon that runs the tree.
@@ -222,7 +222,7 @@ impl Agent {
 
     fn monitor(&self) -> Outcome {
         let host = target::host();
-        let not_running = || (Rc::NotRunning, format!("{} does not run", self.id));
+        let not_running = || (Rc::NotRunning, format!("{} is not running", self.id));
         if self.id.is_empty() {
             return Err(not_running());
         }
@@ -259,14 +259,14 @@ impl Agent {
             return Err((Rc::Generic, why.trim().to_owned()));
         }
         if self.keeper(&host).is_some() {
-            return Err((Rc::Generic, format!("the daemon of {} does not answer", self.id)));
+            return Err((Rc::Generic, format!("the daemon of {} does not respond", self.id)));
         }
         let kept = host.kept(None).remove(&self.id).unwrap_or_default();
         match kept.run.as_deref().map(woodward_keeper::noted).unwrap_or_default().len() {
             0 => Err(not_running()),
             left => Err((
                 Rc::Generic,
-                format!("the woodward of {} was killed; {left} of its services go on", self.id),
+                format!("the woodward process of {} was killed; {left} of its services are still running", self.id),
             )),
         }
     }
@@ -286,13 +286,13 @@ impl Agent {
             let _ = fs::remove_file(self.file(&host, "told"));
             let places =
                 host.places(&plan.tree.id, None, None).map_err(|error| (Rc::Generic, error.to_string()))?;
-            fs::write(self.started(&host), &self.id).map_err(|e| failed("its name cannot be kept", &e))?;
-            fs::write(&starting, "").map_err(|e| failed("its start cannot be noted", &e))?;
+            fs::write(self.started(&host), &self.id).map_err(|e| failed("cannot save its name", &e))?;
+            fs::write(&starting, "").map_err(|e| failed("cannot record its start", &e))?;
             let history = places.history.as_deref().filter(|history| history.is_dir());
             let token = self.next_token(history.unwrap_or(&places.run))?;
-            let (_, log) = detach::log(&places).map_err(|(_, error)| failed("its log", &error))?;
-            let errors = log.try_clone().map_err(|e| failed("its log", &e))?;
-            let program = std::env::current_exe().map_err(|e| failed("this program", &e))?;
+            let (_, log) = detach::log(&places).map_err(|(_, error)| failed("cannot open its log", &error))?;
+            let errors = log.try_clone().map_err(|e| failed("cannot open its log", &e))?;
+            let program = std::env::current_exe().map_err(|e| failed("cannot run woodward", &e))?;
             let mut command = Command::new(program);
             command.args(["ocf", "host"]).env(GIVEN_TOKEN, token.to_string());
             // Pacemaker kills the process group of an action that takes too long, and waits for its output to be closed.
@@ -363,8 +363,8 @@ impl Agent {
         rows.iter()
             .flat_map(Report::iter)
             .find(is_left)
-            .map_or(format!("{} does not end", self.id), |status| {
-                format!("{} does not end: {}", status.row.path, page::how(status, now, zone))
+            .map_or(format!("{} does not stop", self.id), |status| {
+                format!("{} does not stop: {}", status.row.path, page::how(status, now, zone))
             })
     }
 

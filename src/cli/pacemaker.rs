@@ -55,7 +55,7 @@ fn generate(args: Generate) -> Result<Code, Failure> {
         let trees = Trees { files: vec![file.clone()], vars: vars.clone(), at: None, init: false };
         let (plans, _) = trees::plans(&trees)?;
         let Some(plan) = plans.first() else {
-            return Err(Failure::usage("cannot generate: there is no tree"));
+            return Err(Failure::usage("cannot generate a configuration: no tree was found"));
         };
         let there = match (&installed, file.file_name()) {
             (Some(path), _) if files.len() == 1 => path.clone(),

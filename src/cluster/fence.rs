@@ -46,7 +46,7 @@ pub(super) async fn cut(os: &Os, node: &str, agents: &[Agent]) -> Result<Vec<Age
             return Ok(level.into_iter().filter(|agent| agent.reboot).cloned().collect());
         }
     }
-    Err(if failures.is_empty() { format!("no fence agent is named for {node}") } else { failures.join("; ") })
+    Err(if failures.is_empty() { format!("no fence agent is configured for {node}") } else { failures.join("; ") })
 }
 
 /// Gives a node its power back.
@@ -121,7 +121,7 @@ async fn switched_off(os: &Os, node: &str, agent: &Agent) -> Result<(), String> 
     if off.status != ExitStatus::Code(0) {
         return Err(describe("off", &off));
     }
-    let on = "it says that the node was switched off, and that it is on";
+    let on = "the agent reported that it switched the node off, but the power is still on";
     let mut was_on = false;
     loop {
         match asked("status").await {
@@ -138,7 +138,7 @@ async fn switched_off(os: &Os, node: &str, agent: &Agent) -> Result<(), String> 
             Ok(_) => return Ok(()),
             // There was no time left for one more answer.
             Err(_) if was_on => return Err(on.to_owned()),
-            Err(why) => return Err(format!("{why}, after action=off was done")),
+            Err(why) => return Err(format!("{why}, after action=off succeeded")),
         }
     }
 }
@@ -156,7 +156,7 @@ impl Options {
         let (path, (tell, told)) = (file.to_owned(), oneshot::channel());
         let reads = std::thread::Builder::new().spawn(move || drop(tell.send(std::fs::read_to_string(path))));
         reads.map_err(|error| cannot(error.to_string()))?;
-        let read = timeout(within, told).await.map_err(|_| cannot("it takes too long".to_owned()))?;
+        let read = timeout(within, told).await.map_err(|_| cannot("timed out".to_owned()))?;
         let text = read.map_err(|error| cannot(error.to_string()))?;
         Ok(Options::of(&text.map_err(|error| cannot(error.to_string()))?, node))
     }

@@ -165,15 +165,15 @@ impl Life {
     async fn prepare(&mut self, epoch: Epoch, term: Term) -> Result<Option<Token>, String> {
         let file = token::place(&self.means.run, &self.group);
         token::write(&file, epoch.0)
-            .map_err(|error| format!("the token cannot be written to {}: {error}", file.display()))?;
-        let directory = self.means.os.tree_group(&self.group).ok_or("there are no control groups")?;
-        directory.make().map_err(|error| format!("its control group cannot be made: {error}"))?;
+            .map_err(|error| format!("cannot write the fencing token to {}: {error}", file.display()))?;
+        let directory = self.means.os.tree_group(&self.group).ok_or("cgroups are not available")?;
+        directory.make().map_err(|error| format!("cannot create its cgroup: {error}"))?;
         let end = Instant::now() + LINK_TIMEOUT;
         let renewals = loop {
             // An apply may change the addresses while this waits.
             let plans = self.means.kernel.heads();
             let failover = plans.iter().find(|plan| *plan.tree.id == *self.group);
-            let failover = failover.and_then(|plan| plan.failover.as_ref()).ok_or("it is in no tree file")?;
+            let failover = failover.and_then(|plan| plan.failover.as_ref()).ok_or("it is not in any tree file")?;
             match self.means.network.enter(&self.group, term, &directory, failover) {
                 Ok(renewals) => break renewals,
                 Err(error) if !error.may_pass() => return Err(error.to_string()),
@@ -328,7 +328,7 @@ impl Life {
         let token = Token { epoch: epoch.0, file };
         // What runs has the old one in its environment; the file is what can still be true.
         if let Err(error) = token::write(&token.file, epoch.0) {
-            tracing::warn!(group = %self.group, %error, "the token is not written");
+            tracing::warn!(group = %self.group, %error, "cannot write the fencing token");
         }
         self.means.kernel.give_token(&self.group, token);
     }
@@ -345,7 +345,7 @@ impl Life {
         }
         self.means.network.leave(&self.group);
         if let Err(error) = self.means.lease.unbind(&self.group) {
-            tracing::warn!(group = %self.group, %error, "the guard does not let go of a group");
+            tracing::warn!(group = %self.group, %error, "cannot release a group from the lease guard");
         }
     }
 

@@ -150,7 +150,7 @@ impl AgentChecks {
                     let on = answer.as_ref().ok().copied();
                     let fault = match answer {
                         Ok(false) if beats => {
-                            Some(format!("it says that {node} has no power, and {node} beats"))
+                            Some(format!("the agent reports that {node} is powered off, but {node} is sending heartbeats"))
                         }
                         Ok(_) => None,
                         Err(why) => Some(why),
@@ -187,7 +187,7 @@ fn changes(before: &[Look], looks: &[Look]) -> Vec<String> {
             (Some(fault), before) if Some(fault) != before => {
                 texts.push(format!("{} could not fence {}: {fault}", look.agent, look.node));
             }
-            (None, Some(_)) => texts.push(format!("{} could fence {} again", look.agent, look.node)),
+            (None, Some(_)) => texts.push(format!("{} can fence {} again", look.agent, look.node)),
             _ => {}
         }
     }

@@ -22,19 +22,19 @@ pub fn why(why: &Why) -> String {
                 Some(false) => ", and it could not be fenced",
                 None => "",
             };
-            format!("its node was dead: no beat for {}{fenced}", time(*silent))
+            format!("its node was dead: no heartbeat for {}{fenced}", time(*silent))
         }
-        Why::Rejoined => "its node had joined anew".to_owned(),
+        Why::Rejoined => "its node rejoined the cluster".to_owned(),
         Why::GaveUp(words) => with("it gave up", words),
         Why::Late => "it was not ready in time".to_owned(),
         Why::Moved(order) => format!("moved by {}", person(order)),
         Why::Drained(order) => format!("its node is being drained by {}", person(order)),
-        Why::Left => "its node was stopped in order".to_owned(),
-        Why::Failback => "a better node has proved itself".to_owned(),
-        Why::Rollback(words) => with("it did not come up on the better node", words),
-        Why::Follows(other) => format!("because of {other}: `with` or `apart`"),
+        Why::Left => "its node was shut down cleanly".to_owned(),
+        Why::Failback => "failback to a preferred node".to_owned(),
+        Why::Rollback(words) => with("it did not come up on the preferred node", words),
+        Why::Follows(other) => format!("its `with` or `apart` rule for {other} required it"),
         Why::Stopped(words) => with("stopped", words),
-        Why::Broken(words) => with("no node is able", words),
+        Why::Broken(words) => with("no node is able to run it", words),
     }
 }
 
@@ -75,24 +75,24 @@ pub fn fact(fact: &Fact) -> (&'static str, String) {
             ("term_over", format!("term {} is over: {why}{killed}", term.0))
         }
         Fact::StoreAway { left } => {
-            ("store_away", format!("the store does not answer; the right to run ends in {}", time(*left)))
+            ("store_away", format!("etcd does not respond; the lease expires in {}", time(*left)))
         }
-        Fact::StoreBack => ("store_back", "the store answers again".to_owned()),
+        Fact::StoreBack => ("store_back", "etcd responds again".to_owned()),
         Fact::StoreOlder { revision, seen } => {
             let what = match revision {
-                0 => "the store is another one than before".to_owned(),
+                0 => "etcd was replaced by a different etcd cluster".to_owned(),
                 _ => format!(
-                    "the store is at revision {revision} and was at {seen}: it was restored or emptied"
+                    "etcd is at revision {revision} but was at {seen}: it was restored or emptied"
                 ),
             };
-            ("store_older", format!("{what}; nothing runs by it before a person has confirmed it"))
+            ("store_older", format!("{what}; no group runs until an operator confirms it"))
         }
         Fact::NameTaken => (
             "name_taken",
-            "another machine has the name of this node and is at work: this one waits".to_owned(),
+            "another running machine has this node's name, so this node waits".to_owned(),
         ),
         Fact::NodeDead { node, silent } => {
-            ("node_dead", format!("{node} is dead: no beat for {}", time(*silent)))
+            ("node_dead", format!("{node} is dead: no heartbeat for {}", time(*silent)))
         }
         Fact::NodeBack { node } => ("node_back", format!("{node} is back")),
         Fact::Fenced { node, result: Ok(()) } => ("node_fenced", format!("{node} was fenced")),
@@ -101,32 +101,32 @@ pub fn fact(fact: &Fact) -> (&'static str, String) {
             let whom = match (from, to) {
                 (Some(from), Some(to)) if from != to => format!("from {from} to {to}"),
                 (_, Some(to)) => format!("to {to}"),
-                (Some(from), None) => format!("from {from} to nobody"),
-                (None, None) => "to nobody".to_owned(),
+                (Some(from), None) => format!("from {from} to no node"),
+                (None, None) => "to no node".to_owned(),
             };
             ("group_given", format!("given {whom}, epoch {}: {}", epoch.0, why(reason)))
         }
-        Fact::Starting { epoch, .. } => ("group_starting", format!("is brought up here, epoch {}", epoch.0)),
+        Fact::Starting { epoch, .. } => ("group_starting", format!("is starting here, epoch {}", epoch.0)),
         Fact::Active { took, .. } => ("group_active", format!("is up here, after {}", time(*took))),
-        Fact::Stopping { .. } => ("group_stopping", "is brought down here".to_owned()),
+        Fact::Stopping { .. } => ("group_stopping", "is stopping here".to_owned()),
         Fact::Down { took, .. } => ("group_down", format!("is down here, after {}", time(*took))),
         Fact::Stuck { .. } => {
-            ("group_stuck", "was killed here and does not end; nobody else starts it before".to_owned())
+            ("group_stuck", "was killed here but has not exited; no other node starts it until it has".to_owned())
         }
-        Fact::Broken { why, .. } => ("group_broken", with("no node is able", why)),
-        Fact::FailbackWaits { to, why, .. } => ("failback_waits", format!("would go back to {to}: {why}")),
-        Fact::NotMoved { why, .. } => ("move_refused", with("was to be moved and is not", why)),
+        Fact::Broken { why, .. } => ("group_broken", with("no node is able to run it", why)),
+        Fact::FailbackWaits { to, why, .. } => ("failback_waits", format!("failback to {to} is waiting: {why}")),
+        Fact::NotMoved { why, .. } => ("move_refused", with("the move was refused", why)),
         Fact::Paused { lasts } => {
             let text = format!(
-                "paused for {}: services run on without the store, and nothing is started, moved or taken over by itself",
+                "paused for {}: services keep running without etcd, and automatic starts, moves and takeovers are suspended",
                 time(*lasts)
             );
             ("maintenance", text)
         }
         Fact::Maintenance { on: true } => {
-            ("maintenance", "maintenance: nothing is started, moved or taken over by itself".to_owned())
+            ("maintenance", "maintenance mode is on: automatic starts, moves and takeovers are suspended".to_owned())
         }
-        Fact::Maintenance { on: false } => ("maintenance", "maintenance is over".to_owned()),
+        Fact::Maintenance { on: false } => ("maintenance", "maintenance mode is off".to_owned()),
     }
 }
 

@@ -74,13 +74,13 @@ const LEFTOVERS_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug, thiserror::Error)]
 pub enum Problem {
     /// What would have to die at the deadline cannot be told apart.
-    #[error("cannot run {group}: it has [failover], and there are no control groups here to end it by")]
+    #[error("cannot run {group}: [failover] needs cgroups to kill the group, and they are not available")]
     NoControlGroups {
         /// Which tree.
         group: Name,
     },
     /// What an earlier life left does not die.
-    #[error("cannot run {group}: processes {left:?} of an earlier life were killed and do not end")]
+    #[error("cannot run {group}: processes {left:?} from an earlier run were killed but have not exited")]
     Undead {
         /// Which tree.
         group: Name,
@@ -97,12 +97,12 @@ impl Problem {
     pub fn hint(&self) -> Option<&'static str> {
         match self {
             Problem::NoControlGroups { .. } => {
-                Some("run woodward as root, or where it may make control groups")
+                Some("run woodward as root, or in a delegated cgroup")
             }
             Problem::Undead { .. } => {
-                Some("they hang in the kernel: mend the disk or file server, or reboot")
+                Some("the processes are stuck in the kernel: fix the disk or file server, or reboot")
             }
-            Problem::Network(error) => error.hint().or(Some("or run it without: gate = false in [failover]")),
+            Problem::Network(error) => error.hint().or(Some("to run without the gate, set gate = false in [failover]")),
         }
     }
 }

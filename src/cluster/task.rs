@@ -250,11 +250,11 @@ impl Task {
         match self.saved.write(self.keeper, self.cluster.saved(), self.cluster.timing()) {
             Ok(false) => {}
             Ok(true) => {
-                let text = "what the next daemon must know of the cluster is kept again";
+                let text = "the cluster state for the next daemon is being saved again";
                 self.note("kept_again", text.to_owned());
             }
             Err(error) => {
-                let text = format!("what the next daemon must know of the cluster is not kept: {error}");
+                let text = format!("cannot save the cluster state for the next daemon: {error}");
                 self.note("not_kept", text);
             }
         }
@@ -303,7 +303,7 @@ impl Task {
             Effect::Lengthen { term, hold } => self.lease.lengthen(term, hold),
             Effect::Begin { term } => {
                 if let Err(error) = self.lease.begin(term, self.cluster.timing().hold) {
-                    self.note("unguarded", format!("no deadline can be held: {error}"));
+                    self.note("unguarded", format!("cannot enforce the lease: {error}"));
                     self.hear_later(Event::Unguarded);
                 }
             }
@@ -383,7 +383,7 @@ impl Task {
             // Others take over meanwhile.
             let again = cut.unwrap_or_default();
             if let Err(why) = fence::switch_on(&os, &node, &again).await {
-                let text = format!("{node} was fenced and is not switched on again: {why}");
+                let text = format!("{node} was fenced but cannot be switched on again: {why}");
                 record.fact(FactLine::note(clock::wall(), 0, "", 0, "node_stays_off", text));
                 record.keep();
             }
@@ -428,7 +428,7 @@ impl Task {
                             refused = Some(why);
                         }
                     }
-                    Err(error @ StoreError::Away { .. }) => tracing::info!(%error, "the store is not read"),
+                    Err(error @ StoreError::Away { .. }) => tracing::info!(%error, "the cluster state has not been read from etcd"),
                 }
                 tokio::time::sleep(RETRY_DELAY).await;
             }
@@ -455,7 +455,7 @@ impl Task {
         match event {
             LeaseEvent::Began { means, .. } if !means.real_time => {
                 self.cluster.may_last(means.lengthens);
-                let text = "the keeper has no real-time priority: on a busy machine it may kill too late";
+                let text = "the keeper has no real-time priority: on a busy host it may kill a group too late when the lease expires";
                 self.note("kills_late", text.to_owned());
             }
             LeaseEvent::Began { means, .. } => self.cluster.may_last(means.lengthens),
@@ -485,9 +485,9 @@ impl Task {
         self.note_network(self.network.restore());
         let text = match self.network.mend_gate() {
             Ok(false) => return,
-            Ok(true) => format!("{messages} of its parts were gone ({why}): it is put up again"),
+            Ok(true) => format!("{messages} parts of the gate were missing ({why}) and have been restored"),
             Err(error) => {
-                format!("{messages} of its parts were gone ({why}), and it is not put up again: {error}")
+                format!("{messages} parts of the gate were missing ({why}) and cannot be restored: {error}")
             }
         };
         self.note("network_mended", text);

@@ -104,7 +104,7 @@ fn reach(proxy: impl ToSocketAddrs) -> io::Result<TcpStream> {
 }
 
 fn lost(e: io::Error) -> Failure {
-    Failure::new(Code::Failed, format!("cannot go on: the connection is lost: {e}"))
+    Failure::new(Code::Failed, format!("the connection was lost: {e}"))
 }
 
 /// Passes on until one of the two is lost or both have ended.

@@ -58,7 +58,7 @@ pub struct Args {
 /// Runs the command.
 pub(crate) fn run(args: Args) -> Result<ExitCode, Failure> {
     if args.fuse < args.every * 2 {
-        return Err(Failure::usage("cannot guard: --fuse must be twice --every at least"));
+        return Err(Failure::usage("cannot guard: --fuse must be at least twice --every"));
     }
     let lock = Lock {
         record: Record {
@@ -118,7 +118,7 @@ impl Record {
     /// Who has it, for people.
     fn holder(&self) -> String {
         let node = self.node.as_deref().unwrap_or("somebody");
-        format!("{node} has it under token {}", self.epoch)
+        format!("{node} holds it with token {}", self.epoch)
     }
 }
 
@@ -162,7 +162,7 @@ impl Lock {
         }
         let Some(text) = text else { return Ok(None) };
         let first = text.lines().next().unwrap_or_default();
-        let strange = || Why::Lost(format!("it is no lock of woodward: {first:?}"));
+        let strange = || Why::Lost(format!("it is not a woodward lock file: {first:?}"));
         Record::read(&text).map(Some).ok_or_else(strange)
     }
 
@@ -206,7 +206,7 @@ impl Lock {
                 return Ok(());
             }
         }
-        Err(Why::Lost("others put theirs there again and again".into()))
+        Err(Why::Lost("other processes keep overwriting it".into()))
     }
 
     /// Looks again and again; tells when it is lost. What cannot be read is not lost: the command cannot write either.
@@ -219,7 +219,7 @@ impl Lock {
             let looked = match self.wanting() {
                 Ok(true) => {
                     say(format_args!(
-                        "{} says something older than token {}: put right",
+                        "{} contained a token older than {}: corrected",
                         self.file.display(),
                         self.record.epoch
                     ));

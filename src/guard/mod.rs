@@ -19,23 +19,23 @@ fn token() -> Result<u64, Failure> {
     let file = std::env::var_os("FENCING_TOKEN_FILE").map(PathBuf::from);
     let written = file.and_then(|file| std::fs::read_to_string(file).ok());
     let given = written.or_else(|| std::env::var("FENCING_TOKEN").ok()).ok_or_else(|| {
-        Failure::new(Code::Config, "cannot prove the right to run: there is no FENCING_TOKEN")
-            .hint("services of a tree with [failover] have it in their environment")
+        Failure::new(Code::Config, "cannot guard: FENCING_TOKEN is not set")
+            .hint("run this command in a service of a tree with [failover], where woodward sets the variable")
     })?;
     given.trim().parse().map_err(|_| {
-        Failure::new(Code::Config, format!("cannot prove the right to run: {:?} is no token", given.trim()))
+        Failure::new(Code::Config, format!("cannot guard: {:?} is not a fencing token", given.trim()))
     })
 }
 
 /// The group: as said, else the one this process belongs to.
 fn group(given: Option<&String>) -> Result<String, Failure> {
     let group = given.cloned().or_else(|| std::env::var("WOODWARD_GROUP").ok()).ok_or_else(|| {
-        Failure::usage("cannot guard: there is no group")
-            .hint("--group, or WOODWARD_GROUP in the environment")
+        Failure::usage("cannot guard: no group was specified")
+            .hint("pass --group, or set WOODWARD_GROUP")
     })?;
     match preamble::is_name(&group) {
         true => Ok(group),
-        false => Err(Failure::usage(format!("cannot guard {group:?}: a group's name has no blanks"))),
+        false => Err(Failure::usage(format!("cannot guard {group:?}: a group name must not contain spaces"))),
     }
 }
 

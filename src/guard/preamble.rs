@@ -55,7 +55,7 @@ pub(super) fn understand(line: &str) -> Result<(), String> {
     match line.strip_prefix(MARK).map(str::trim) {
         Some("ok") => Ok(()),
         Some(words) => Err(words.strip_prefix("refused: ").unwrap_or(words).to_owned()),
-        None => Err(format!("it is no `woodward guard proxy`, it says {line:?}")),
+        None => Err(format!("it is not a `woodward guard proxy`: it sent {line:?}")),
     }
 }
 

@@ -55,7 +55,7 @@ pub struct Args {
 pub(crate) fn run(args: Args) -> Result<ExitCode, Failure> {
     let newest = Newest::open(args.group, args.state)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|e| Failure::new(Code::Failed, format!("cannot begin: {e}")))?;
+    let runtime = runtime.map_err(|e| Failure::new(Code::Failed, format!("cannot start the proxy: {e}")))?;
     runtime.block_on(serve(&args.listen, args.to, newest))
 }
 
@@ -66,7 +66,7 @@ async fn serve(listen: &str, to: String, newest: Newest) -> Result<ExitCode, Fai
         say(format_args!("listening at {at}, for {to}"));
     }
     if newest.file.is_none() {
-        say("no --state: after a restart an older token is believed until a newer one is seen");
+        say("no --state: after a restart, an outdated token is accepted until a newer one is seen");
     }
     let shared = Arc::new((to, Mutex::new(newest)));
     loop {
@@ -94,7 +94,7 @@ async fn connection(mut client: TcpStream, from: SocketAddr, shared: Shared) {
             say(format_args!("refused {from}: {why}"));
             let _ = timeout(TIMEOUT, refuse(&mut client, &why)).await;
         }
-        Err(Refusal::Late) => say(format_args!("refused {from}: it took too long")),
+        Err(Refusal::Late) => say(format_args!("refused {from}: timed out")),
     }
 }
 
@@ -168,7 +168,7 @@ async fn preamble(client: &mut TcpStream) -> Result<Option<(Preamble, Vec<u8>)>,
             break end;
         }
         if received.len() >= MAX_LINE {
-            return Err(Refusal::Words("this is not the beginning of a connection through the guard".into()));
+            return Err(Refusal::Words("the connection did not start with a guard handshake".into()));
         }
         client.readable().await?;
         let mut piece = [0; MAX_LINE];
@@ -181,7 +181,7 @@ async fn preamble(client: &mut TcpStream) -> Result<Option<(Preamble, Vec<u8>)>,
         }
     };
     let preamble = Preamble::read(&received[..end]).ok_or_else(|| {
-        Refusal::Words("this is not the beginning of a connection through the guard".into())
+        Refusal::Words("the connection did not start with a guard handshake".into())
     })?;
     Ok(Some((preamble, received.split_off(end + 1))))
 }
@@ -260,7 +260,7 @@ fn keep_alive(stream: &TcpStream) {
 }
 
 fn older(epoch: u64, group: &str, newest: u64) -> String {
-    format!("token {epoch} of {group} is over, {newest} has been seen")
+    format!("token {epoch} of {group} is outdated, {newest} has been seen")
 }
 
 fn lock(newest: &Mutex<Newest>) -> MutexGuard<'_, Newest> {
@@ -287,7 +287,7 @@ impl Newest {
         let lock = File::options().create(true).truncate(false).write(true).open(&name);
         let lock = lock.map_err(|e| cannot(e.to_string()))?;
         let lock = Flock::lock(lock, FlockArg::LockExclusiveNonblock)
-            .map_err(|_| cannot("another proxy uses it".into()).hint("a file of its own for each"))?;
+            .map_err(|_| cannot("another proxy uses it".into()).hint("give each proxy its own state file"))?;
         let text = match fs::read_to_string(file) {
             Ok(text) => text,
             Err(e) if e.kind() == io::ErrorKind::NotFound => String::new(),
@@ -297,7 +297,7 @@ impl Newest {
             let read = line.split_once(' ').and_then(|(group, epoch)| Some((group, epoch.parse().ok()?)));
             let (group, epoch) = read.filter(|(group, _)| is_name(group)).ok_or_else(|| {
                 cannot(format!("line {} is not `GROUP TOKEN`: {line:?}", n + 1))
-                    .hint("whoever takes the file away lets old tokens in: write the newest into it")
+                    .hint("write the newest token into the file; deleting the file would let outdated tokens in")
             })?;
             newest.groups.insert(group.to_owned(), watch::channel(epoch).0);
         }
@@ -308,14 +308,14 @@ impl Newest {
     /// Lets a token in. A newer one is written down before it is believed; then whoever came with an older one hears of it.
     fn admit(&mut self, group: &str, epoch: u64) -> Result<watch::Receiver<u64>, String> {
         if self.only.as_deref().is_some_and(|only| only != group) {
-            return Err(format!("nobody of {group} is let in here"));
+            return Err(format!("this proxy does not accept the group {group}"));
         }
         let newest = self.groups.get(group).map_or(0, |sender| *sender.borrow());
         if epoch < newest {
             return Err(older(epoch, group, newest));
         }
         if epoch > newest {
-            self.write_down(group, epoch).map_err(|e| format!("cannot write the token down: {e}"))?;
+            self.write_down(group, epoch).map_err(|e| format!("cannot save the token: {e}"))?;
         }
         let sender = self.groups.entry(group.to_owned()).or_insert_with(|| watch::channel(epoch).0);
         if epoch > newest {

@@ -55,8 +55,8 @@ pub fn carry_out(verb: &str, get: &dyn Fn(&str) -> Option<String>) -> Result<(),
         }
         "confirm" => tool("stonith_admin", &["--confirm", &text("node")]).map(drop).map_err(plain),
         verb => Err((
-            format!("cannot {verb}: Pacemaker has no such thing"),
-            Some("docs/guides/pacemaker.md says what takes its place".to_owned()),
+            format!("cannot {verb}: this command is not available with Pacemaker"),
+            Some("see docs/guides/pacemaker.md for the equivalent".to_owned()),
         )),
     }
 }

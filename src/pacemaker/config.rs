@@ -219,7 +219,7 @@ pub fn times(plan: &Plan, notes: &mut Vec<String>) -> (u64, u64) {
     let mut whole = |time: Option<Duration>, what: &str| {
         if time.is_none() {
             notes
-                .push(format!("{id} has no limit for its {what}: it is given {}s here", UNLIMITED.as_secs()));
+                .push(format!("{id} has no timeout for its {what}: using {}s", UNLIMITED.as_secs()));
         }
         let time = time.unwrap_or(UNLIMITED) + MARGIN;
         time.as_secs() + u64::from(time.subsec_nanos() > 0)

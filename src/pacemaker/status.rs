@@ -55,7 +55,7 @@ pub fn foresee(sheet: &Sheet, dead: &[String]) -> Result<Vec<Foretold>, String> 
     let mut words = vec!["--live-check", "--simulate", "--output-as=xml"];
     dead.iter().for_each(|node| words.extend(["--node-fail", node.as_str()]));
     let text = tool("crm_simulate", &words)?;
-    foretold(&text, sheet, dead).ok_or_else(|| "crm_simulate: its answer cannot be read".to_owned())
+    foretold(&text, sheet, dead).ok_or_else(|| "cannot parse the output of crm_simulate".to_owned())
 }
 
 /// The same of what it printed.
@@ -180,13 +180,13 @@ fn one_group(
     let why = match (&tree.node, nodes.iter().find_map(|node| gave_up(&node.name))) {
         (_, Some(words)) => words.clone(),
         (Some(_), None) => "Pacemaker has placed it there".to_owned(),
-        (None, None) => "Pacemaker runs it nowhere".to_owned(),
+        (None, None) => "Pacemaker is not running it on any node".to_owned(),
     };
     let candidate = |node: &Node| {
         let mut why_not = Vec::new();
         match node.state {
             Seen::Alive => {}
-            Seen::Absent => why_not.push("it is not there".to_owned()),
+            Seen::Absent => why_not.push("it is offline".to_owned()),
             Seen::Silent | Seen::Fenced => why_not.push("it is being fenced".to_owned()),
         }
         why_not.extend(node.drained.as_ref().map(|_| "it is drained".to_owned()));

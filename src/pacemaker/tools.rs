@@ -32,7 +32,7 @@ pub fn token(tree: &str) -> Result<u64, String> {
     let name = token_name(tree);
     let asked = ["--type", "crm_config", "--name", &name, "--query", "--quiet", "--default", "0"];
     let known = tool("crm_attribute", &asked)?;
-    known.trim().parse().map_err(|_| format!("{name} is no number: {:?}", known.trim()))
+    known.trim().parse().map_err(|_| format!("{name} is not a number: {:?}", known.trim()))
 }
 
 /// Raises it.

@@ -223,7 +223,7 @@ fn notes(trees: &[Config], use_by: &str) -> String {
         {
             let _ = writeln!(
                 out,
-                "# {group} needs {other}, which has to be there before: `woodward pacemaker generate FILE FILE` writes both"
+                "# {group} needs {other}, which must be configured first: `woodward pacemaker generate FILE FILE` writes both"
             );
         }
     }

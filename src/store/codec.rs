@@ -22,7 +22,7 @@ pub use MalformedValue as Nonsense;
 
 /// Why something that stands in the store is not understood.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("cannot read {key} in the store: {why}")]
+#[error("cannot read {key} in etcd: {why}")]
 pub struct MalformedValue {
     /// Its key, as it stands there.
     pub key: String,
@@ -93,7 +93,7 @@ impl Prefix {
     pub fn read(&self, key: &[u8], value: &[u8]) -> Result<(Key, Value), MalformedValue> {
         let text = String::from_utf8_lossy(key);
         let malformed = |why: String| MalformedValue { key: shortened(&text), why };
-        let key = self.read_key(&text).ok_or_else(|| malformed("no such key is known".to_owned()))?;
+        let key = self.read_key(&text).ok_or_else(|| malformed("unknown key".to_owned()))?;
         let value = read_value(&key, value).map_err(malformed)?;
         Ok((key, value))
     }

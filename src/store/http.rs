@@ -50,7 +50,7 @@ impl Place {
             None => (rest, "/".to_owned()),
         };
         if host.contains('@') {
-            return Err("user and password have settings of their own".to_owned());
+            return Err("set the user and password with etcd_user and etcd_password_file, not in the URL".to_owned());
         }
         let (host, given) = match host.strip_prefix('[') {
             Some(rest) => {
@@ -71,13 +71,13 @@ impl Place {
         };
         let port = match given {
             Some(given) => {
-                given.parse().ok().filter(|port| *port > 0).ok_or(format!("{given} is no port"))?
+                given.parse().ok().filter(|port| *port > 0).ok_or(format!("{given} is not a port"))?
             }
             None => port.unwrap_or(if secure { 443 } else { 80 }),
         };
         let odd = |c: char| c.is_whitespace() || c.is_control();
         if host.is_empty() || host.contains(odd) || path.contains(odd) {
-            return Err("no host is named".to_owned());
+            return Err("the host is missing".to_owned());
         }
         Ok(Place { secure, host: host.to_owned(), port, path })
     }
@@ -127,7 +127,7 @@ impl Connection {
         let stream: Box<dyn Stream> = match (place.secure, tls) {
             (false, _) => Box::new(stream),
             (true, Some(tls)) => Box::new(tls.connect(&place.host, stream).await?),
-            (true, None) => return Err(io::Error::other("no TLS is set up for it")),
+            (true, None) => return Err(io::Error::other("TLS is not configured for it")),
         };
         let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
         let driver = tokio::spawn(async move {

@@ -121,7 +121,7 @@ pub enum Watched {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
     /// Nobody answers, or not in time.
-    #[error("cannot reach the store at {member}: {why}")]
+    #[error("cannot reach etcd at {member}: {why}")]
     Away {
         /// Which member was asked last.
         member: String,
@@ -129,7 +129,7 @@ pub enum StoreError {
         why: String,
     },
     /// It answers, and refuses: login, permission, no room, a version that is not known.
-    #[error("cannot use the store at {member}: {why}")]
+    #[error("cannot use etcd at {member}: {why}")]
     Refused {
         /// Which member.
         member: String,

@@ -175,7 +175,7 @@ impl<T: Send + Sync + 'static> Renewed<T> {
         if !*said && since.elapsed() >= SETTLED {
             *said = true;
             drop(state);
-            (self.warn)(&format!("{why}; what was read before stays in use"));
+            (self.warn)(&format!("{why}; the previous version stays in use"));
         }
     }
 }

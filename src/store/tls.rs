@@ -41,7 +41,7 @@ pub enum TlsError {
         why: String,
     },
     /// A certificate without its key, or the other way round.
-    #[error("cannot show a certificate: certificate and key are needed, and only one is named")]
+    #[error("cannot use a client certificate: both a certificate and a key are needed, but only one is set")]
     Half,
     /// Nobody is named whom to trust, and the system names nobody.
     #[error("cannot find any CA certificates: install the package ca-certificates, or set SSL_CERT_FILE")]
@@ -196,7 +196,7 @@ pub(crate) mod real {
     fn no_pem(file: &Path, error: pem::Error) -> TlsError {
         match error {
             // Its own words are a list of bytes.
-            pem::Error::MissingSectionEnd { .. } => unusable(file, "it breaks off"),
+            pem::Error::MissingSectionEnd { .. } => unusable(file, "the file is truncated"),
             error => unusable(file, error),
         }
     }
@@ -212,7 +212,7 @@ pub(crate) mod real {
         let all: Vec<_> = CertificateDer::pem_slice_iter(&read(file)?)
             .collect::<Result<_, _>>()
             .map_err(|error| no_pem(file, error))?;
-        if all.is_empty() { Err(unusable(file, "there is no certificate in it")) } else { Ok(all) }
+        if all.is_empty() { Err(unusable(file, "it contains no certificate")) } else { Ok(all) }
     }
 
     /// The key in a file.
@@ -222,7 +222,7 @@ pub(crate) mod real {
             match String::from_utf8_lossy(&text).contains("ENCRYPTED") {
                 true => unusable(
                     file,
-                    "the key has a password, and nobody is there to say it (openssl pkey -in FILE)",
+                    "the key is encrypted; remove its password with `openssl pkey -in FILE`",
                 ),
                 false => no_pem(file, error),
             }

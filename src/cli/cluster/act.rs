@@ -150,7 +150,7 @@ pub fn shift(args: &MoveArgs) -> Result<Code, Failure> {
     let before = member.sheet.group(&group).cloned();
     ask(&member, "move", &[("group", Some(&group)), ("node", node.as_deref())], &args.request.message)?;
     let Some(before) = before.filter(|_| !args.wait.no_wait) else {
-        return end(&mut member, &args.request.output, &format!("{group}: move asked for, not waited for"));
+        return end(&mut member, &args.request.output, &format!("{group}: move requested; not waiting for it"));
     };
     let mut progress = Progress::new(args.request.output.json);
     // What was written is seen a moment later; a wish that was seen and is gone was met, or could not be.
@@ -195,7 +195,7 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
     let moved: Vec<String> = member.sheet.node(&node).map(|node| node.groups.clone()).unwrap_or_default();
     ask(&member, "drain", &[("node", Some(&node))], &args.request.message)?;
     if args.wait.no_wait {
-        return end(&mut member, &args.request.output, &format!("{node}: drain asked for, not waited for"));
+        return end(&mut member, &args.request.output, &format!("{node}: drain requested; not waiting for it"));
     }
     let mut progresses: BTreeMap<String, Progress> = BTreeMap::new();
     let quiet = args.request.output.json;
@@ -220,7 +220,7 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
         .collect();
     let rest =
         if down.is_empty() { String::new() } else { format!("; no node could take {}", down.join(", ")) };
-    let text = format!("{node} runs nothing, until woodward cluster undrain {node}{rest}");
+    let text = format!("{node} is drained and runs no groups until `woodward cluster undrain {node}`{rest}");
     let code = end(&mut member, &args.request.output, &text)?;
     Ok(if down.is_empty() { code } else { Code::Failed })
 }
@@ -241,9 +241,9 @@ pub fn maintenance(args: &MaintenanceArgs) -> Result<Code, Failure> {
     ask(&member, "maintenance", &[("on", Some(flag))], &args.request.message)?;
     let text = match on {
         true => {
-            "maintenance: nothing is started, moved or taken over by itself, until woodward cluster maintenance off"
+            "maintenance mode is on: automatic starts, moves and takeovers are suspended until `woodward cluster maintenance off`"
         }
-        false => "maintenance is over",
+        false => "maintenance mode is off",
     };
     end(&mut member, &args.request.output, text)
 }
@@ -266,7 +266,7 @@ pub fn start(args: &StartArgs) -> Result<Code, Failure> {
     let before = member.sheet.group(&group).map_or(0, |part| part.epoch);
     ask(&member, "start", &[("group", Some(&group))], &None)?;
     if args.wait.no_wait {
-        return end(&mut member, &args.output, &format!("{group}: start asked for, not waited for"));
+        return end(&mut member, &args.output, &format!("{group}: start requested; not waiting for it"));
     }
     let mut progress = Progress::new(args.output.json);
     let asked = clock::now();
@@ -299,11 +299,11 @@ pub fn confirm(args: &ConfirmArgs) -> Result<Code, Failure> {
     let mut member = Member::find(&args.output.target)?;
     let Some(node) = &args.node else {
         ask(&member, "restored", &[], &None)?;
-        return end(&mut member, &args.output, "etcd counts as it is: all nodes join again by themselves");
+        return end(&mut member, &args.output, "the current contents of etcd are accepted: all nodes rejoin automatically");
     };
     let node = member.node(node)?;
     ask(&member, "confirm", &[("node", Some(&node))], &None)?;
-    end(&mut member, &args.output, &format!("{node} is taken to be off: its groups may be taken over"))
+    end(&mut member, &args.output, &format!("{node} is confirmed to be off: its groups may be taken over"))
 }
 
 /// Describes the next step of a group, to follow the words "waiting for".
@@ -357,8 +357,8 @@ pub fn wait<T>(
 
 fn late(what: &str, verb: &str, within: Duration) -> Result<Code, Failure> {
     let message =
-        format!("cannot wait for the {verb} of {what} any longer: not done after {}", about(within));
-    Err(Failure::new(Code::TryAgain, message).hint("it goes on: woodward cluster status"))
+        format!("timed out waiting for the {verb} of {what} after {}", about(within));
+    Err(Failure::new(Code::TryAgain, message).hint("the operation continues; check its progress with `woodward cluster status`"))
 }
 
 /// The last line, or all that is known.
@@ -405,7 +405,7 @@ impl Progress {
             Some("starting") => format!("starts on {node}"),
             Some("active") => format!("up on {node}"),
             Some(phase) => format!("{phase} on {node}"),
-            None if part.node.is_some() => format!("given to {node}"),
+            None if part.node.is_some() => format!("assigned to {node}"),
             None => "on no node".to_owned(),
         };
         if self.told.last() == Some(&step) || (self.told.is_empty() && up) {

@@ -55,7 +55,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         found.retain(|audit| audit.group == *group);
     }
     if found.is_empty() {
-        let message = format!("cannot audit: the records of {} tell of no group", nodes.join(", "));
+        let message = format!("cannot audit: the event logs of {} mention no failover group", nodes.join(", "));
         return Err(Failure::new(Code::Failed, message));
     }
     if args.json {
@@ -91,8 +91,8 @@ fn records(args: &Args) -> Result<Vec<Record>, Failure> {
     match records.is_empty() {
         true => {
             let hint =
-                "woodward cluster audit FILE..., each from `woodward events --since 30d --json` on its node";
-            let message = "cannot audit: none of these records tells of a cluster";
+                "run `woodward events --since 30d --json > FILE` on each node, then `woodward cluster audit FILE...`";
+            let message = "cannot audit: none of these event logs contains cluster events";
             Err(Failure::new(Code::Failed, message).hint(hint))
         }
         false => Ok(records),
@@ -137,8 +137,8 @@ fn of_file(file: &Path) -> Result<Vec<FactLine>, Failure> {
     lines
         .map(|(n, line)| match line {
             Ok(Line::Kept { fact } | Line::Told(fact)) => Ok(fact),
-            Err(_) => Err(cannot(format!("line {} is no fact", n + 1))
-                .hint("a history directory, or the output of `woodward events --since 30d --json`")),
+            Err(_) => Err(cannot(format!("line {} is not an event", n + 1))
+                .hint("pass a history directory, or the output of `woodward events --since 30d --json`")),
         })
         .collect()
 }
@@ -156,7 +156,7 @@ fn page(audit: &Audit, error: u64, zone: fn(u64) -> i32) -> String {
     let (lives, s) = (audit.lives.len(), if audit.lives.len() == 1 { "" } else { "s" });
     let verdict = match (audit.overlaps.len(), audit.unproved.len()) {
         (0, 0) => "no two overlapped".to_owned(),
-        (0, n) => format!("none is seen to overlap, {n} not proved"),
+        (0, n) => format!("no overlap found, {n} not proved"),
         (n, _) => format!("{n} OVERLAPPED"),
     };
     let nodes: Vec<&str> = nodes.into_iter().collect();
@@ -168,8 +168,8 @@ fn page(audit: &Audit, error: u64, zone: fn(u64) -> i32) -> String {
     let count = |by: &str| audit.proofs.iter().filter(|proof| proof.by == by).count();
     let mut how = Vec::new();
     let kinds = [
-        ("order", "on one node, by the order of its record"),
-        ("cause", "by cause: the earlier owner gave it away after its end"),
+        ("order", "proved by the order of events on one node"),
+        ("cause", "proved by handover: the previous owner stopped the group, then released it"),
     ];
     for (by, text) in kinds {
         how.extend(Some(count(by)).filter(|n| *n > 0).map(|n| format!("{n} {text}")));
@@ -177,7 +177,7 @@ fn page(audit: &Audit, error: u64, zone: fn(u64) -> i32) -> String {
     let gaps = audit.proofs.iter().filter(|proof| proof.by == "clocks").map(|proof| proof.gap);
     if let Some(least) = gaps.min() {
         let n = count("clocks");
-        how.push(format!("{n} by clocks, at least {least} ms apart where they may differ by {error} ms"));
+        how.push(format!("{n} proved by clocks: at least {least} ms apart, with a clock error of up to {error} ms"));
     }
     how.iter().for_each(|text| say(text, 4));
     audit.overlaps.iter().for_each(|text| say(&format!("OVERLAP: {text}"), 4));

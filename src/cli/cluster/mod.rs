@@ -108,7 +108,7 @@ impl Member {
                 Ok(Member { of: Engine::Woodward { client: Box::new(client), endpoint }, sheet })
             }
             (Some(_), false) => {
-                Err(Failure::usage("cannot tell which cluster is meant: several daemons here are in one")
+                Err(Failure::usage("cannot choose a cluster: several daemons on this host are cluster members")
                     .hint("--socket PATH, or WOODWARD_SOCKET"))
             }
             (None, _) => {
@@ -123,7 +123,7 @@ impl Member {
         self.sheet = match &self.of {
             Engine::Woodward { client, endpoint } => client.get(endpoint, "/v1/cluster")?,
             Engine::Pacemaker => pacemaker::status::look().ok_or_else(|| {
-                Failure::new(Code::NoDaemon, "cannot reach Pacemaker: crm_mon does not answer")
+                Failure::new(Code::NoDaemon, "cannot reach Pacemaker: crm_mon does not respond")
             })?,
         };
         Ok(&self.sheet)
@@ -174,7 +174,7 @@ impl Member {
         if names.contains(&asked) {
             return Ok(asked.to_owned());
         }
-        let failure = Failure::usage(format!("cannot find {asked}: no {what} is called so"));
+        let failure = Failure::usage(format!("cannot find {asked}: there is no {what} with that name"));
         Err(match crate::diagnostic::nearest(asked, names.iter().copied()) {
             Some(near) => failure.hint(format!("did you mean {near}?")),
             None => failure.hint(match names {
@@ -187,12 +187,12 @@ impl Member {
 
 /// What a daemon has refused. One that runs since before this program was installed may not know the word at all.
 fn refusal(problem: Problem) -> Failure {
-    let is_new = ["no such verb of a cluster", "unknown `"].iter().any(|said| problem.error.contains(said));
+    let is_new = ["unknown cluster command", "unknown `"].iter().any(|said| problem.error.contains(said));
     let failure = Failure::from(problem);
     if !is_new {
         return failure;
     }
-    let message = "cannot do that yet: the daemon here is older than this program".to_owned();
+    let message = "cannot run this command: the running daemon is older than this program".to_owned();
     Failure { message, ..failure }.hint("woodward upgrade")
 }
 

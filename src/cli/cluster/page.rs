@@ -51,7 +51,7 @@ pub fn page(report: &ClusterReport, style: Style) -> String {
         let gap = THIRD.saturating_sub(width(&left) + width(third));
         style.paint(Colour::Dim, format!("{left}{}{third}   {last}", blanks(gap)).trim_end()) + "\n"
     };
-    out.push_str(&heading("node", "", "last beat", "has"));
+    out.push_str(&heading("node", "", "last heartbeat", "has"));
     for node in &sheet.nodes {
         out.push_str(&node_line(sheet, node, style));
     }
@@ -65,7 +65,7 @@ pub fn page(report: &ClusterReport, style: Style) -> String {
         out.push_str(&group_lines(report, part, style));
     }
     if sheet.groups.is_empty() {
-        out.push_str("no tree has [failover]\n");
+        out.push_str("no tree has a [failover] table\n");
     }
     out.push_str(&footer(sheet));
     style.text(&out)
@@ -82,12 +82,12 @@ fn head(report: &ClusterReport, style: Style) -> String {
     let (word, colour) = match () {
         () if sheet.engine.is_some() && sheet.term.is_none() => ("no quorum", Colour::BoldRed),
         () if sheet.term.is_none() => {
-            (trouble(sheet).unwrap_or("this node may run nothing"), Colour::BoldRed)
+            (trouble(sheet).unwrap_or("this node has no lease"), Colour::BoldRed)
         }
         () if sheet.pause.is_some() => ("paused", Colour::Cyan),
         () if sheet.maintenance.is_some() => ("maintenance", Colour::Cyan),
         () if up < all || sheet.groups.iter().any(is_unwell) => ("degraded", Colour::Yellow),
-        () if dead => ("running, without all nodes", Colour::Yellow),
+        () if dead => ("running with nodes down", Colour::Yellow),
         () => ("running", Colour::Green),
     };
     let mut out =
@@ -96,10 +96,10 @@ fn head(report: &ClusterReport, style: Style) -> String {
         wrap(text, WIDTH).iter().for_each(|line| out.push_str(&format!("{line}\n")));
     };
     if let Some(word) = &sheet.maintenance {
-        let nothing = "nothing is started, moved or taken over by itself";
+        let nothing = "automatic starts, moves and takeovers are suspended";
         say(&match sheet.pause {
             Some(left) => format!(
-                "paused by {} for {} more: services run on without the store, and {nothing}",
+                "paused by {} for {} more: services keep running without etcd, and {nothing}",
                 requester(word),
                 lasted(left)
             ),
@@ -111,15 +111,15 @@ fn head(report: &ClusterReport, style: Style) -> String {
     }
     match sheet.term {
         _ if sheet.engine.is_some() => {
-            out.push_str("Pacemaker decides where groups run; crm_mon -A has its own page\n")
+            out.push_str("Pacemaker decides where groups run; see crm_mon -A for details\n")
         }
         Some(term) => out.push_str(&format!(
-            "right to run here: {} more, without a further beat (term {})\n",
+            "lease: {} left unless a heartbeat renews it (term {})\n",
             tenths(term.left),
             term.number
         )),
         None => {
-            let text = format!("right to run here: none; {}", remedy(sheet));
+            let text = format!("lease: none; {}", remedy(sheet));
             wrap(&text, WIDTH).iter().for_each(|line| out.push_str(&format!("{line}\n")));
         }
     }
@@ -131,14 +131,14 @@ fn head(report: &ClusterReport, style: Style) -> String {
 fn trouble(sheet: &Sheet) -> Option<&'static str> {
     let faults: Vec<&str> = sheet.store.iter().filter_map(|member| member.fault.as_deref()).collect();
     Some(match sheet.absence? {
-        Away::NoStore | Away::Joins if faults.iter().any(|fault| is_full(fault)) => "the store is full",
+        Away::NoStore | Away::Joins if faults.iter().any(|fault| is_full(fault)) => "etcd is full",
         Away::NoStore | Away::Joins if is_locked_out(sheet) => "etcd refuses this node",
         Away::NoStore | Away::Joins if !faults.is_empty() && faults.len() * 2 >= sheet.store.len() => {
             "no quorum"
         }
-        Away::NoStore => "the store does not answer",
-        Away::StoreOlder => "the store is older than it was",
-        Away::StoreReplaced => "the store is another one than before",
+        Away::NoStore => "etcd does not respond",
+        Away::StoreOlder => "etcd has lost data",
+        Away::StoreReplaced => "etcd was replaced",
         Away::NameTaken => "another machine has this name",
         Away::Joins => return None,
         Away::Left => "this node has left",
@@ -152,26 +152,25 @@ fn is_locked_out(sheet: &Sheet) -> bool {
 
 /// What helps a node that may run nothing.
 fn remedy(sheet: &Sheet) -> String {
-    let confirm = "if that is on purpose: woodward cluster confirm --etcd, on one node";
+    let confirm = "if that was intended, run `woodward cluster confirm --etcd` on one node";
     match sheet.absence {
         Some(Away::StoreOlder) => format!("etcd was restored or emptied; {confirm}"),
         Some(Away::StoreReplaced) => format!("etcd was restored or moved; {confirm}"),
         Some(Away::NameTaken) => {
             format!(
-                "another machine is called {}, and goes on: give this one a name of its own (`node`)",
+                "another machine is already running as {}: set a unique `node` on this host",
                 sheet.node
             )
         }
         Some(Away::Left) => "woodward is being stopped".to_owned(),
         Some(Away::NoStore | Away::Joins) if is_locked_out(sheet) => {
-            "it joins as soon as etcd lets it in: mend its user there, or the login in its settings, which woodward \
-             upgrade reads anew"
+            "this node joins as soon as etcd accepts its login: fix the user in etcd, or fix the login settings and run `woodward upgrade`"
                 .to_owned()
         }
         Some(Away::Joins) if sheet.store.iter().all(|member| member.fault.is_none()) => {
-            "it joins by itself, as soon as nothing from before can be at work in its name".to_owned()
+            "this node joins automatically once any earlier lease in its name has expired".to_owned()
         }
-        Some(Away::NoStore | Away::Joins) | None => "it joins as soon as the store answers".to_owned(),
+        Some(Away::NoStore | Away::Joins) | None => "this node joins as soon as etcd responds".to_owned(),
     }
 }
 
@@ -198,7 +197,7 @@ fn node_line(sheet: &Sheet, node: &Node, style: Style) -> String {
         Seen::Silent => ("!", Colour::BoldRed, "silent".to_owned()),
         Seen::Fenced => {
             let state = match node.power.as_deref() {
-                Some("off") => "dead, is off",
+                Some("off") => "dead, power off",
                 Some("failed") => "dead, not fenced",
                 Some(_) => "dead, being fenced",
                 None => "dead",
@@ -208,7 +207,7 @@ fn node_line(sheet: &Sheet, node: &Node, style: Style) -> String {
         Seen::Absent if own && sheet.absence == Some(Away::NameTaken) => {
             ("!", Colour::BoldRed, "another machine".to_owned())
         }
-        Seen::Absent => ("-", Colour::Dim, "not there".to_owned()),
+        Seen::Absent => ("-", Colour::Dim, "absent".to_owned()),
     };
     let drained = node.drained.as_ref().map(|word| format!("drained by {}", requester(word)));
     let beat = match (own, node.silent) {
@@ -263,14 +262,14 @@ fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
     why.push(if is_retired(sheet, part) { "no node has its tree".to_owned() } else { part.why.clone() });
     if let Some(wish) = &part.wish {
         let to = wish.to.as_deref().unwrap_or("another node");
-        why.push(format!("wanted on {to} by {}", requester(&wish.by)));
+        why.push(format!("move to {to} requested by {}", requester(&wish.by)));
     }
     if let Some(probe) = &part.probe {
         why.push(match (probe.able, &probe.why) {
-            (None, _) => format!("{} is asked whether it could run it", probe.node),
-            (Some(true), _) => format!("{} could run it", probe.node),
+            (None, _) => format!("probing whether {} can run it", probe.node),
+            (Some(true), _) => format!("{} can run it", probe.node),
             (Some(false), why) => {
-                format!("{} could not run it: {}", probe.node, why.as_deref().unwrap_or("no reason given"))
+                format!("{} cannot run it: {}", probe.node, why.as_deref().unwrap_or("no reason given"))
             }
         });
     }
@@ -303,13 +302,13 @@ fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
 pub fn not_at_work(sheet: &Sheet, part: &Part) -> Option<String> {
     let name = part.node.as_deref()?;
     if let Some(waits) = &part.waits {
-        return Some(format!("{waits}; when {name} is off: woodward cluster confirm {name}"));
+        return Some(format!("{waits}; once {name} is off, run woodward cluster confirm {name}"));
     }
     let node = sheet.node(name)?;
     match node.state {
-        _ if name == sheet.node && sheet.term.is_none() => Some(format!("{name} may run nothing")),
-        Seen::Silent if sheet.term.is_none() => Some(format!("{name} is not heard of from here")),
-        Seen::Silent if sheet.pause.is_some() => Some(format!("{name} is not heard of; it may run on")),
+        _ if name == sheet.node && sheet.term.is_none() => Some(format!("{name} has no lease")),
+        Seen::Silent if sheet.term.is_none() => Some(format!("no heartbeat from {name} is visible here")),
+        Seen::Silent if sheet.pause.is_some() => Some(format!("{name} is silent and may still be running it")),
         Seen::Silent | Seen::Fenced => Some("its node is dead".to_owned()),
         Seen::Alive | Seen::Absent => None,
     }
@@ -338,7 +337,7 @@ fn footer(sheet: &Sheet) -> String {
         hints.push(format!("why: woodward cluster why {}", part.group));
     }
     if let Some(node) = sheet.nodes.iter().find(|node| !node.groups.is_empty()) {
-        hints.push(format!("if it dies: woodward cluster what-if kill {}", node.name));
+        hints.push(format!("preview a failure: woodward cluster what-if kill {}", node.name));
     }
     if hints.is_empty() { String::new() } else { format!("\n{}\n", hints.join("\n")) }
 }

@@ -58,20 +58,19 @@ pub fn pause(args: &PauseArgs) -> Result<Code, Failure> {
     let mut member = Member::find(&args.request.output.target)?;
     if args.on == "off" {
         ask(&member, "maintenance", &[("on", Some("false"))], &None)?;
-        return end(&mut member, &args.request.output, "the pause is over");
+        return end(&mut member, &args.request.output, "the pause has ended");
     }
     let lasts = args.lasts.as_millis().to_string();
     ask(&member, "pause", &[("lasts", Some(&lasts))], &args.request.message)?;
     let all =
         wait(&mut member, PROPAGATION_TIME, |sheet| others(sheet, args.lasts).is_empty().then_some(()))?;
     let mut text = format!(
-        "paused for {}: services run on without etcd, and nothing is started, moved or taken over by itself, until \
-         woodward cluster pause off",
+        "paused for {}: services keep running without etcd, and automatic starts, moves and takeovers are suspended until `woodward cluster pause off`",
         lasted(u64::try_from(args.lasts.as_millis()).unwrap_or(u64::MAX))
     );
     if all.is_none() {
         let others = others(member.look()?, args.lasts).join(", ");
-        text.push_str(&format!("\nbut not on {others}, where they end with etcd: woodward upgrade there"));
+        text.push_str(&format!("\nthe pause does not apply to {others}, where services stop if etcd is lost: run `woodward upgrade` there"));
     }
     end(&mut member, &args.request.output, &text)
 }
@@ -94,10 +93,10 @@ pub fn remove(args: &RemoveArgs) -> Result<Code, Failure> {
         (!known).then(|| sheet.node(&node).is_some())
     })?;
     let rest = match gone {
-        Some(true) => ", and stays in the status as long as a tree has it in `nodes`",
+        Some(true) => ", but stays in the status while a tree lists it in `nodes`",
         _ => "",
     };
-    end(&mut member, &args.output, &format!("{node} is forgotten{rest}"))
+    end(&mut member, &args.output, &format!("{node} was removed{rest}"))
 }
 
 /// Looks at the fence agents for a node.
@@ -106,7 +105,7 @@ pub fn fence(args: &FenceArgs) -> Result<Code, Failure> {
     let node = member.node(&args.node)?;
     let uri = format!("/v1/cluster/fence?node={}", encode(&node));
     let Some(looks) = member.get::<Vec<Look>>(&uri)? else {
-        let message = format!("cannot look at the fence agents for {node}: Pacemaker has them");
+        let message = format!("cannot test the fence agents for {node}: Pacemaker manages them");
         return Err(Failure::new(Code::Failed, message).hint("crm_mon; stonith_admin --list=NODE"));
     };
     if looks.is_empty() {
@@ -131,17 +130,17 @@ fn page(looks: &[Look], style: Style) -> String {
     let mut out = String::new();
     for look in looks {
         let says = match (&look.fault, look.on) {
-            (Some(fault), _) => format!("would not do: {fault}"),
-            (None, Some(true)) => "answers: it has power".to_owned(),
-            (None, _) => "answers: it has no power".to_owned(),
+            (Some(fault), _) => format!("failed: {fault}"),
+            (None, Some(true)) => "works: the power is on".to_owned(),
+            (None, _) => "works: the power is off".to_owned(),
         };
         let text = format!("{} (level {})  {says}", look.agent, look.level);
         wrap(&text, WIDTH).iter().for_each(|line| out.push_str(&format!("{line}\n")));
     }
     let node = looks.first().map_or("", |look| look.node.as_str());
     out.push_str(&match would_do(looks) {
-        true => format!("{node} could be fenced\n"),
-        false => format!("{node} could not be fenced: when it dies, somebody has to switch it off\n"),
+        true => format!("{node} can be fenced\n"),
+        false => format!("{node} cannot be fenced: if it dies, an operator must switch it off\n"),
     });
     style.text(&out)
 }

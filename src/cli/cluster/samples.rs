@@ -50,19 +50,19 @@ pub fn night() -> Sheet {
         avoided: None,
     };
     let mut acs =
-        part("acs", Some("gas02"), 512, Some("active"), 252_000, "its node was dead: no beat for 3s");
+        part("acs", Some("gas02"), 512, Some("active"), 252_000, "its node was dead: no heartbeat for 3s");
     acs.from = Some("gas01".to_owned());
-    acs.candidates = vec![candidate("gas01", &["does not beat"]), candidate("gas02", &[])];
+    acs.candidates = vec![candidate("gas01", &["sends no heartbeats"]), candidate("gas02", &[])];
     let mut integral = part(
         "integral",
         None,
         530,
         None,
         600_000,
-        "no node is able: gas01: does not beat; gas03: gave up there: broker: exit 1, 6 times in 10m",
+        "no node is able to run it: gas01: sends no heartbeats; gas03: gave up there: broker: exit 1, 6 times in 10m",
     );
     integral.candidates = vec![
-        candidate("gas01", &["does not beat"]),
+        candidate("gas01", &["sends no heartbeats"]),
         Candidate {
             avoided: Some(Avoided {
                 why: "broker: exit 1, 6 times in 10m".to_owned(),

@@ -40,7 +40,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     let foretold: Vec<Foretold> = match member.get(&uri)? {
         Some(foretold) => foretold,
         None => crate::pacemaker::status::foresee(&member.sheet, &nodes)
-            .map_err(|why| Failure::new(Code::Failed, format!("cannot foresee it: {why}")))?,
+            .map_err(|why| Failure::new(Code::Failed, format!("cannot predict the outcome: {why}")))?,
     };
     let text =
         if *json { as_json(&foretold)? } else { page(&member.sheet, &nodes, &foretold, Style::here()) };
@@ -52,7 +52,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
 pub fn page(sheet: &Sheet, dead: &[String], foretold: &[Foretold], style: Style) -> String {
     let s = if dead.len() == 1 { "s" } else { "" };
     let mut out =
-        format!("if {} die{s} now, as {} sees it; nothing is done\n\n", dead.join(", "), sheet.node);
+        format!("if {} die{s} now, as seen from {} (preview only)\n\n", dead.join(", "), sheet.node);
     if foretold.is_empty() {
         out.push_str("nothing changes: no group runs there\n");
     }
@@ -63,7 +63,7 @@ pub fn page(sheet: &Sheet, dead: &[String], foretold: &[Foretold], style: Style)
         let (place, text) = match (&one.to, &one.why) {
             (Some(node), _) => (format!("to {node:<to$}"), up(sheet, one)),
             (None, why) => {
-                ("stays down".to_owned(), why.clone().unwrap_or_else(|| "no node is able".to_owned()))
+                ("stays down".to_owned(), why.clone().unwrap_or_else(|| "no node is able to run it".to_owned()))
             }
         };
         let front = format!("{front}  {place}  ");
@@ -81,7 +81,7 @@ pub fn page(sheet: &Sheet, dead: &[String], foretold: &[Foretold], style: Style)
         .collect();
     if !others.is_empty() && !foretold.is_empty() {
         out.push('\n');
-        let text = format!("not concerned: {}", others.join(", "));
+        let text = format!("not affected: {}", others.join(", "));
         wrap(&text, WIDTH).iter().for_each(|line| out.push_str(&format!("{line}\n")));
     }
     style.text(&out)
@@ -92,17 +92,17 @@ fn up(sheet: &Sheet, one: &Foretold) -> String {
     let wait = sheet.node(&one.from).and_then(|node| node.timing).map(|[_, _, wait]| wait);
     let mut text = match (one.predicted, wait, one.start_took) {
         (Some(all), Some(wait), Some(start)) => {
-            format!("up after {}: wait {}, its last start {}", tenths(all), tenths(wait), tenths(start))
+            format!("up after {}: {} wait + {} start", tenths(all), tenths(wait), tenths(start))
         }
         (Some(all), ..) => format!("up after {}", tenths(all)),
-        (None, Some(wait), None) => format!("{} and its start, which was never measured", tenths(wait)),
+        (None, Some(wait), None) => format!("up after {} + its start time (not measured yet)", tenths(wait)),
         (None, Some(wait), Some(start)) => {
-            format!("{}, fencing, and its last start {}", tenths(wait), tenths(start))
+            format!("up after {} + fencing + {} start", tenths(wait), tenths(start))
         }
-        (None, None, _) => "when, is not known".to_owned(),
+        (None, None, _) => "the takeover time is unknown".to_owned(),
     };
     if one.order > 1 {
-        text.push_str(&format!("; number {} of those that start there", one.order));
+        text.push_str(&format!("; number {} in the start order there", one.order));
     }
     text
 }

@@ -43,7 +43,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     let group = member.group(&args.group)?;
     let facts: Vec<FactLine> = steady(member.get("/v1/events")?.unwrap_or_default());
     let Some(part) = member.sheet.group(&group) else {
-        return Err(Failure::usage(format!("cannot find {group}: no group is called so")));
+        return Err(Failure::usage(format!("cannot find {group}: there is no group with that name")));
     };
     let (facts, earlier) = chain(part, &facts);
     let text = match args.json {
@@ -137,13 +137,13 @@ pub fn page(
     }
     let known = facts.iter().any(|fact| fact.number("epoch") == Some(part.epoch));
     if !facts.is_empty() {
-        say("", &format!("what {} has recorded of it", sheet.node));
+        say("", &format!("events recorded on {}", sheet.node));
     }
     let others = [part.by.as_deref(), part.node.as_deref()];
     let mut others: Vec<&str> = others.into_iter().flatten().filter(|node| *node != sheet.node).collect();
     others.dedup();
     if !known && !others.is_empty() {
-        say("", &format!("{} has not recorded this move: ask on {}", sheet.node, others.join(" or ")));
+        say("", &format!("{} has not recorded this move: run this command on {}", sheet.node, others.join(" or ")));
     }
     let first = facts.first().map_or(0, |fact| fact.at);
     for (n, fact) in facts.iter().enumerate() {
@@ -163,14 +163,14 @@ pub fn page(
             why.push_str(&format!("; avoided for {} more", lasted(avoided.left)));
         }
         let able = match (&part.node, &part.waits) {
-            (_, Some(waits)) => &format!("it could run there, and {waits}"),
+            (_, Some(waits)) => &format!("it could run there, but {waits}"),
             (Some(_), None) => "it could run there",
             (None, None) => "it could run there, and will",
         };
         say(&format!("not on {}: ", candidate.node), if why.is_empty() { able } else { &why });
     }
     if !earlier.is_empty() {
-        say("", "before that");
+        say("", "earlier moves");
         for fact in earlier {
             say(&format!("  {}  ", moment(fact.at)), &fact.text);
         }
@@ -183,7 +183,7 @@ fn now(sheet: &Sheet, part: &Part) -> String {
     let mut parts = Vec::new();
     match (&part.node, part.phase.as_deref()) {
         (Some(_), _) if not_at_work(sheet, part).is_some() => {
-            parts.push("it does not run, as far as is known here".to_owned());
+            parts.push("not running, as far as this node knows".to_owned());
             parts.extend(not_at_work(sheet, part));
         }
         (Some(_), Some("active")) => {
@@ -191,18 +191,18 @@ fn now(sheet: &Sheet, part: &Part) -> String {
             parts.push(format!("up for {}", time.unwrap_or_else(|| "?".to_owned())));
         }
         (Some(_), Some(phase)) => parts.push(phase.to_owned()),
-        (Some(node), None) => parts.push(format!("given to {node}, not started yet")),
+        (Some(node), None) => parts.push(format!("assigned to {node}, not started yet")),
         (None, _) => parts.push("down".to_owned()),
     }
     if let Some(node) = part.node.as_deref().and_then(|node| sheet.node(node)) {
         let term = node.term.map(|term| format!("term {term} of {}", node.name)).unwrap_or_default();
         match (node.name == sheet.node, sheet.term, node.silent) {
             (true, Some(own), _) => {
-                parts.push(format!("{term} lasts {} more without a further beat", tenths(own.left)));
+                parts.push(format!("the lease ({term}) has {} left unless a heartbeat renews it", tenths(own.left)));
             }
-            (true, None, _) => parts.push(format!("{} has no right to run anything", node.name)),
+            (true, None, _) => parts.push(format!("{} has no lease", node.name)),
             (false, _, Some(silent)) => {
-                parts.push(format!("last beat of {} seen {} ago, {term}", node.name, tenths(silent)));
+                parts.push(format!("last heartbeat from {} seen {} ago, {term}", node.name, tenths(silent)));
             }
             (false, _, None) => {}
         }

@@ -30,7 +30,7 @@ pub(super) fn of(fact: &Fact, me: &Name, cluster: &str, at: u64) -> Option<Notif
                 ("From", from.as_deref().unwrap_or("nobody").to_owned()),
                 ("To", "nobody".to_owned()),
                 ("Why", messages::why(why)),
-                ("Do", format!("woodward cluster why {group} says what each node lacks")),
+                ("Do", format!("run `woodward cluster why {group}` to see why each node cannot run it")),
             ];
             (format!("{group} is down on all nodes"), rows, true)
         }
@@ -40,41 +40,38 @@ pub(super) fn of(fact: &Fact, me: &Name, cluster: &str, at: u64) -> Option<Notif
                 (
                     "Do",
                     format!(
-                        "mend what it fails by, then woodward start {group}; woodward cluster why {group} tells more"
+                        "fix the cause, then run `woodward start {group}`; `woodward cluster why {group}` has the details"
                     ),
                 ),
             ];
             (format!("{group} is broken: no node is able to run it"), rows, true)
         }
         Fact::StoreAway { .. } => plain(
-            format!("{me} does not reach its store"),
-            "look at etcd (etcdctl endpoint status) and at the network between it and this node; what this node runs is \
-             stopped at its deadline, and goes to other nodes if they reach the store",
+            format!("{me} cannot reach etcd"),
+            "check etcd (etcdctl endpoint status) and the network between etcd and this node. When the lease expires, this node's groups are killed and move to nodes that can reach etcd",
         ),
-        Fact::StoreBack => plain(format!("{me} reaches its store again"), "nothing"),
+        Fact::StoreBack => plain(format!("{me} can reach etcd again"), "nothing"),
         Fact::StoreOlder { .. } => plain(
-            format!("the store of {me} is older than it was"),
-            "if it was restored or moved on purpose: woodward cluster confirm --etcd, on one node; else look at etcd",
+            format!("{me} found that etcd has lost data"),
+            "if etcd was restored or moved on purpose, run `woodward cluster confirm --etcd` on one node; otherwise investigate etcd",
         ),
         Fact::NameTaken => plain(
             format!("two machines are called {me}"),
-            "the one that was there first goes on; give the other one a name of its own (the setting `node`, or its host name) \
-             and start woodward there anew",
+            "the first machine keeps the name; give the second a unique name (the setting `node`, or its host name) and restart woodward there",
         ),
         Fact::TermOver { groups, .. } if !groups.is_empty() => plain(
-            format!("{me} has lost its right to run its groups"),
-            "nothing at once: other nodes take them over; find out why with woodward cluster status",
+            format!("{me} has lost its lease"),
+            "nothing urgent: other nodes take over its groups; run `woodward cluster status` to find the cause",
         ),
         Fact::Fenced { node, result: Err(_) } => plain(
             format!("{node} cannot be fenced"),
             &format!(
-                "make sure that {node} is off, then woodward cluster confirm {node}; groups with fencing = \"required\" \
-                 wait for it. It is tried again all the time"
+                "make sure that {node} is off, then run `woodward cluster confirm {node}`. Groups with fencing = \"required\" wait until then, and woodward keeps trying to fence the node"
             ),
         ),
         Fact::Stuck { group, .. } => plain(
-            format!("{group} cannot be ended on {me}"),
-            "a process hangs in the kernel (a dead disk or file server?); switch this node off if the group is needed",
+            format!("{group} cannot be killed on {me}"),
+            "a process is stuck in the kernel, possibly on a dead disk or file server; switch this node off if the group is needed",
         ),
         _ => return None,
     };
@@ -86,7 +83,7 @@ pub(super) fn of(fact: &Fact, me: &Name, cluster: &str, at: u64) -> Option<Notif
     };
     let mut all = vec![("What", format!("{what}: {clause}"))];
     all.extend(rows);
-    all.push(("When", format!("{} (said by {me}, cluster {cluster})", time::rfc3339(at))));
+    all.push(("When", format!("{} (reported by {me}, cluster {cluster})", time::rfc3339(at))));
     // Whoever tells these sees to it that they are not told too often.
     let repeats = repeats && !matches!(fact, Fact::StoreAway { .. } | Fact::StoreBack);
     let subject = format!("[woodward {cluster}] {what}");
@@ -102,15 +99,15 @@ pub(super) fn of(fact: &Fact, me: &Name, cluster: &str, at: u64) -> Option<Notif
 }
 
 fn after_move(group: &str, from: Option<&str>, why: &Why) -> String {
-    let from = from.unwrap_or("the node it was on");
+    let from = from.unwrap_or("its previous node");
     match why {
         Why::Dead { fenced: Some(false), .. } => {
-            format!("make sure that {from} is off: it could not be fenced. Then mend it; nothing else")
+            format!("make sure that {from} is off, because it could not be fenced; then repair it")
         }
-        Why::Dead { .. } => format!("find out what became of {from}; {group} needs nothing"),
+        Why::Dead { .. } => format!("find out what happened to {from}; {group} needs no action"),
         Why::GaveUp(_) | Why::Late | Why::Rollback(_) => {
             format!(
-                "find out what it fails by on {from}: woodward why {group} there; it is tried there again later"
+                "run `woodward why {group}` on {from} to find the cause; that node is tried again later"
             )
         }
         _ => "nothing".to_owned(),

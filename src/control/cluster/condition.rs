@@ -78,7 +78,7 @@ fn assess(sheet: &Sheet, part: &Part, published: Option<Verdict>) -> Verdict {
             () if is_retired(sheet, part) => Verdict::new(Stopped, "No node has its tree."),
             () if part.why.starts_with("stopped") => Verdict::new(Stopped, format!("It was {}.", part.why)),
             () if sheet.engine.is_none() && sheet.revision == 0 => {
-                Verdict::new(Unknown, "etcd has not answered yet.")
+                Verdict::new(Unknown, "etcd has not responded yet.")
             }
             () if sheet.engine.is_none() && part.by.is_none() => {
                 Verdict::new(Starting, "It has not been placed yet.")

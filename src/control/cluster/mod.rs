@@ -90,7 +90,7 @@ pub(super) async fn foresee<H: DaemonApi>(
         view.register.member(node).is_some() || view.groups.iter().any(|group| group.nodes.contains(node))
     };
     if let Some(stranger) = dead.iter().find(|node| !known(node)) {
-        let error = format!("cannot foresee the death of {stranger}: no node is called so");
+        let error = format!("cannot predict the failure of {stranger}: there is no node with that name");
         return Err(Problem::new(64, error).hint("woodward cluster status"));
     }
     let foretold: Vec<Foretold> =
@@ -128,10 +128,10 @@ pub(super) async fn ask<H: DaemonApi>(
         "restored" => (Request::Restored, Name::from("etcd")),
         "pause" => match lasts {
             Some(Ok(lasts)) => (Request::Pause { lasts, order }, Name::from("the cluster")),
-            _ => return Err(Problem::new(64, "cannot pause: `lasts=` wants milliseconds")),
+            _ => return Err(Problem::new(64, "cannot pause: `lasts=` must be a number of milliseconds")),
         },
         other => {
-            return Err(Problem::new(64, format!("cannot {other}: no such verb of a cluster")).hint(VERBS));
+            return Err(Problem::new(64, format!("cannot {other}: unknown cluster command")).hint(VERBS));
         }
     };
     match tokio::time::timeout(TIMEOUT, handle.request(request)).await {
@@ -142,7 +142,7 @@ pub(super) async fn ask<H: DaemonApi>(
             Err(problem.hint("woodward cluster status"))
         }
         Err(_) => {
-            let error = format!("cannot {verb} {what} yet: the store does not answer; it may be done still");
+            let error = format!("cannot {verb} {what} yet: etcd does not respond; the request may still take effect");
             Err(Problem::new(75, error).hint("woodward cluster status"))
         }
     }
@@ -150,7 +150,7 @@ pub(super) async fn ask<H: DaemonApi>(
 
 fn handle<H: DaemonApi>(server: &ServerState<H>) -> Result<Handle, Problem> {
     server.cluster.clone().ok_or_else(|| {
-        Problem::new(64, "cannot answer for a cluster: this daemon is in none")
-            .hint("a tree with [failover], and the setting `etcd`")
+        Problem::new(64, "cannot run cluster commands: this node is not part of a cluster")
+            .hint("add a [failover] table to a tree and set `etcd` in woodward.toml")
     })
 }

@@ -446,8 +446,8 @@ fn one_group(view: &View, name: &Name, now: Time, wall: u64) -> Part {
         why: match owner {
             Some(owner) => messages::why(&owner.why),
             // A register that was read has one.
-            None if register.revision == 0 => "not known: the store has not answered yet".to_owned(),
-            None => "nobody has had it yet".to_owned(),
+            None if register.revision == 0 => "unknown: etcd has not responded yet".to_owned(),
+            None => "it has not been placed yet".to_owned(),
         },
         phase: phase.map(|state| word(state.phase).to_owned()),
         phase_since: phase.map(|state| state.since),

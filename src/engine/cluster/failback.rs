@@ -83,22 +83,22 @@ impl Cluster {
     fn earning(&mut self, i: usize, epoch: Epoch, to: &Name) -> Earning {
         let now = self.now;
         let Failback::Earned(earned) = self.config.groups[i].failback.clone() else {
-            return Earning::Waits("a person moves it".into(), None);
+            return Earning::Waits("failback is manual".into(), None);
         };
         let Here::Active { quiet, .. } = self.parts[i].here else {
             return Earning::Waits(String::new(), None);
         };
         let Some(steady) = self.sights.get(to).map(|seen| seen.steady + earned.steady) else {
-            return Earning::Waits(format!("{to} has not been seen to beat"), None);
+            return Earning::Waits(format!("no heartbeat from {to} has been seen"), None);
         };
         if steady > now {
-            return Earning::Waits(format!("{to} is to beat steadily"), Some(steady));
+            return Earning::Waits(format!("{to} has not sent heartbeats for long enough (`steady`)"), Some(steady));
         }
         if quiet + earned.quiet > now {
-            return Earning::Waits("it is to be quiet here".into(), Some(quiet + earned.quiet));
+            return Earning::Waits("the group has not run without restarts for long enough (`quiet`)".into(), Some(quiet + earned.quiet));
         }
         if let Some(flap) = self.parts[i].flapped.map(|at| at + earned.flap).filter(|flap| *flap > now) {
-            return Earning::Waits("it went back a short while ago".into(), Some(flap));
+            return Earning::Waits("the last failback was too recent (`flap`)".into(), Some(flap));
         }
         if earned.probe { self.probe(i, epoch, to, &earned) } else { Earning::Done }
     }
@@ -112,12 +112,12 @@ impl Cluster {
         match asked.map(|probe| probe.result.clone()) {
             Some(Some(Ok(()))) if fresh => return Earning::Done,
             Some(Some(Err(why))) if again > self.now => {
-                return Earning::Waits(format!("{to} could not run it: {why}"), Some(again));
+                return Earning::Waits(format!("{to} cannot run it: {why}"), Some(again));
             }
             Some(None) => {}
             Some(Some(_)) | None => self.parts[i].ask = Some(to.clone()),
         }
-        Earning::Waits(format!("{to} is trying whether it could run it"), None)
+        Earning::Waits(format!("{to} is probing whether it can run it"), None)
     }
 
     /// Runs a probe that is asked of this node.

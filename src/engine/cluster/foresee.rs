@@ -59,10 +59,10 @@ impl View {
             }
             let to = match board.place(group, Wanted::default()) {
                 _ if self.register.maintenance().is_some() => {
-                    Err("maintenance: nothing is taken over".into())
+                    Err("takeovers are suspended in maintenance mode".into())
                 }
                 Placed::On(node) => Ok(node),
-                Placed::WaitsFor(node) => Err(format!("{node} has not been seen to beat yet")),
+                Placed::WaitsFor(node) => Err(format!("no heartbeat from {node} has been seen yet")),
                 Placed::Nobody(reasons) => Err(reasons),
             };
             board.give(&group.name, to.as_ref().ok().cloned());
@@ -101,7 +101,7 @@ impl View {
             && owner.node.is_none()
             && let Why::Stopped(why) = &owner.why
         {
-            reasons.push(format!("may not: {why}"));
+            reasons.push(format!("not allowed: {why}"));
         }
         reasons
     }

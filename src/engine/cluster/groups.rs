@@ -244,13 +244,13 @@ impl Cluster {
         let (took, then) = match (&self.parts[i].here, how) {
             (Here::Nothing | Here::Released { .. }, _) => return,
             (Here::Stopping { since, .. }, Down::Stopped) => {
-                (Some(*since), Then::because(Why::Stopped("stopped by a person".into())))
+                (Some(*since), Then::because(Why::Stopped("stopped by an operator".into())))
             }
             (Here::Stopping { since, then, .. }, _) => (Some(*since), then.clone()),
             (_, Down::GaveUp(why)) => (None, self.gave_up(i, why)),
-            (_, Down::Asked) => (None, self.gave_up(i, "it went down and nobody had asked for it".into())),
-            (_, Down::Done) => (None, Then::because(Why::Stopped("it is done".into()))),
-            (_, Down::Stopped) => (None, Then::because(Why::Stopped("stopped by a person".into()))),
+            (_, Down::Asked) => (None, self.gave_up(i, "it stopped unexpectedly".into())),
+            (_, Down::Done) => (None, Then::because(Why::Stopped("it has finished".into()))),
+            (_, Down::Stopped) => (None, Then::because(Why::Stopped("stopped by an operator".into()))),
         };
         let took = took.map(|since| self.now.since(since).as_millis() as u64);
         let part = &mut self.parts[i];
@@ -280,7 +280,7 @@ impl Cluster {
         }
         effects.push(Effect::Fact(Fact::Stuck { group: group.clone(), epoch }));
         if self.config.groups[i].fencing != Fencing::None {
-            self.end_term(format!("something of {group} does not end"), effects);
+            self.end_term(format!("a process of {group} does not exit"), effects);
             self.rest();
         }
     }
@@ -300,7 +300,7 @@ impl Cluster {
                 self.dirty = true;
             } else {
                 let group = self.config.groups[i].name.clone();
-                return self.end_term(format!("the owner of {group} was changed by somebody else"), effects);
+                return self.end_term(format!("the owner of {group} was changed from outside this node"), effects);
             }
         }
     }

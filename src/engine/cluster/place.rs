@@ -47,20 +47,20 @@ pub enum Obstacle {
 impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Obstacle::NotListed => write!(f, "not in the list of its nodes"),
+            Obstacle::NotListed => write!(f, "is not listed in `nodes`"),
             Obstacle::NoTree => write!(f, "does not have its tree"),
             Obstacle::Away(Presence::Alive) => write!(f, "is alive"),
-            Obstacle::Away(Presence::Doubtful) => write!(f, "has not been seen to beat yet"),
+            Obstacle::Away(Presence::Doubtful) => write!(f, "has sent no heartbeat yet"),
             Obstacle::Away(Presence::Absent) => write!(f, "is not in the cluster"),
-            Obstacle::Away(Presence::Silent) => write!(f, "does not beat"),
+            Obstacle::Away(Presence::Silent) => write!(f, "sends no heartbeats"),
             Obstacle::Away(Presence::Fenced) => write!(f, "was declared dead and has not come back"),
             Obstacle::Drained(order) => match &order.text {
                 Some(text) => write!(f, "drained by {} ({text})", order.by),
                 None => write!(f, "drained by {}", order.by),
             },
             Obstacle::Avoided(why) => write!(f, "gave up there: {why}"),
-            Obstacle::Apart(group) => write!(f, "{group} runs there, which it is to be apart from"),
-            Obstacle::Leaves => write!(f, "it is to leave it"),
+            Obstacle::Apart(group) => write!(f, "runs {group}, which `apart` keeps it away from"),
+            Obstacle::Leaves => write!(f, "the group is moving away from it"),
         }
     }
 }
@@ -205,7 +205,7 @@ impl<'a> Board<'a> {
             }
             (Some((_, node)), _) => Placed::On(node.clone()),
             (None, Some((_, node))) => Placed::WaitsFor(node.clone()),
-            (None, None) if reasons.is_empty() => Placed::Nobody("no node is to run it".into()),
+            (None, None) if reasons.is_empty() => Placed::Nobody("no node is eligible".into()),
             (None, None) => Placed::Nobody(reasons.join("; ")),
         }
     }

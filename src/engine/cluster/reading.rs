@@ -177,7 +177,7 @@ impl Cluster {
         if first {
             effects.push(Effect::Fact(Fact::StoreOlder { revision, seen: self.seen }));
         }
-        let older = "the store is older than what was seen of it";
+        let older = "etcd has older data than this node has already seen";
         self.removing.clear();
         let lost = std::mem::take(&mut self.unseen).into_iter();
         effects.extend(lost.map(|(_, id)| Effect::Reply { id, result: Err(older.into()) }));

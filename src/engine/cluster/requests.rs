@@ -36,7 +36,7 @@ impl Cluster {
         let transaction = if self.reading.is_known() {
             self.transaction_for(request)
         } else {
-            Err("the register is not known: the store does not answer".into())
+            Err("the cluster state is unknown: etcd does not respond".into())
         };
         match transaction {
             Ok(transaction) if transaction.writes.is_empty() => {
@@ -86,7 +86,7 @@ impl Cluster {
     fn wish_for(&self, group: Name, to: Option<Name>, order: Order) -> Result<Transaction, String> {
         let i = self.must_be_a_group(&group)?;
         let Some((epoch, Owner { node: Some(owner), .. })) = self.register.owner(&group) else {
-            return Err(format!("no node has {group}; see why, then start it"));
+            return Err(format!("{group} is on no node; run `woodward cluster why {group}`, then start it"));
         };
         if to.as_ref() == Some(owner) {
             return Err(format!("{group} is on {owner} already"));
@@ -152,16 +152,16 @@ impl Cluster {
     /// A node that nobody can say anything of may have something at work that nobody could end during a pause.
     fn pause_for(&self, lasts: Duration, order: Order) -> Result<Transaction, String> {
         if lasts.is_zero() || lasts > DAY {
-            return Err("a pause lasts a day at most, and longer than nothing".into());
+            return Err("a pause must be longer than zero and at most one day".into());
         }
         for (group, owner) in self.owned() {
             let presence = self.presence(owner);
             if !matches!(presence, Presence::Alive | Presence::Doubtful) {
                 let away = Obstacle::Away(presence);
-                return Err(format!("{owner}, which has {group}, {away}: it would stay there, and be down"));
+                return Err(format!("{owner}, which has {group}, {away}: the group would stay down during the pause"));
             }
             if *owner != self.config.me && self.is_quiet(owner) {
-                return Err(format!("{owner}, which has {group}, is not heard of: it may run it, or not"));
+                return Err(format!("{owner}, which has {group}, is silent: the group may or may not be running there"));
             }
         }
         Ok(put(Key::Maintenance, Value::Pause(Pause { order, lasts })))
@@ -177,7 +177,7 @@ impl Cluster {
         };
         if !self.register.entries.keys().any(known) {
             self.must_be_a_node(&node)?;
-            return Err(format!("{node} has never joined: take it out of `nodes` in the trees"));
+            return Err(format!("{node} has never joined: remove it from `nodes` in the tree files"));
         }
         let presence = self.presence(&node);
         if node == self.config.me || matches!(presence, Presence::Alive | Presence::Doubtful) {
@@ -186,7 +186,7 @@ impl Cluster {
         let others = self.trees_without(&node);
         let untaken = |(group, owner): &(&Name, &Name)| **owner == node && others.contains(group);
         if let Some((group, _)) = self.owned().find(untaken) {
-            return Err(format!("{group} is in its name, and not taken over yet"));
+            return Err(format!("{group} is still assigned to it and has not been taken over yet"));
         }
         let mut keys = self.goes_with(&node);
         keys.truncate(KEYS_AT_ONCE);
@@ -234,11 +234,11 @@ impl Cluster {
     fn raise(&mut self, id: ReqId, effects: &mut Vec<Effect>) {
         let refused = match self.older {
             None => {
-                Some("the store is not older than what was seen of it: there is nothing to confirm".into())
+                Some("etcd has not lost data: there is nothing to confirm".into())
             }
             Some(_) if self.others > self.now => {
                 let left = self.others.since(self.now).as_secs() + 1;
-                Some(format!("another node may be at work for {left} s more, by what the store said before"))
+                Some(format!("another node's lease may last {left} s more, according to the earlier contents of etcd"))
             }
             Some(_) => None,
         };
@@ -274,7 +274,7 @@ impl Cluster {
     fn must_be_a_node(&self, node: &Name) -> Result<(), String> {
         let known = self.register.member(node).is_some()
             || self.config.groups.iter().any(|group| group.nodes.contains(node));
-        known.then_some(()).ok_or_else(|| format!("no node is called {node}"))
+        known.then_some(()).ok_or_else(|| format!("there is no node named {node}"))
     }
 
     fn avoids_of(&self, group: &Name, node: Option<&Name>) -> Vec<Key> {

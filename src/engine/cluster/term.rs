@@ -166,7 +166,7 @@ impl Cluster {
             Life::Member(standing) => {
                 standing.resumed = standing.resumed.filter(|at| now < *at + timing.hold);
                 if standing.deadline <= now {
-                    self.end_term("no beat was confirmed in time".into(), effects);
+                    self.end_term("no heartbeat was confirmed in time".into(), effects);
                 } else if standing.unanswered.is_some_and(|since| since + timing.hold * 2 / 3 <= now) {
                     self.end_unguarded(effects);
                 } else if !standing.away && !standing.is_heard(now, timing.hold) {
@@ -374,7 +374,7 @@ impl Cluster {
     /// Without its keeper a node can run nothing. It stays away for long enough to be taken for dead, else it would keep
     /// groups to itself by joining again and again.
     pub(super) fn end_unguarded(&mut self, effects: &mut Vec<Effect>) {
-        self.end_term("the keeper does not answer".into(), effects);
+        self.end_term("the keeper does not respond".into(), effects);
         self.rest();
     }
 
@@ -399,9 +399,9 @@ impl Cluster {
             Life::Ending { term: own, again } if *own == term => *again,
             Life::Member(standing) if standing.term == term => {
                 let why = match standing.ahead {
-                    0 => "its deadline has passed".into(),
+                    0 => "the lease has expired".into(),
                     ahead => format!(
-                        "the clock was set {}.{}s forward, which is taken for time that this machine has slept through",
+                        "the clock was set {}.{}s forward, which counts as time that this machine was suspended",
                         ahead / 1000,
                         ahead % 1000 / 100
                     ),
@@ -438,9 +438,9 @@ impl Cluster {
             return self.heard_of_itself(self.register.revision_of(&key), timing, effects);
         }
         let why = match own.and_then(|member| member.fenced.clone()) {
-            Some(by) if by == self.config.me && self.leaving.is_some() => "it has left".into(),
+            Some(by) if by == self.config.me && self.leaving.is_some() => "the node left the cluster".into(),
             Some(by) => format!("declared dead by {by}"),
-            None if self.register.revision_of(&key) == 0 => "its epoch was taken away".into(),
+            None if self.register.revision_of(&key) == 0 => "its epoch was revoked".into(),
             None => format!("another node is called {}", self.config.me),
         };
         let fenced = self.register.member(&self.config.me).is_some_and(|member| member.fenced.is_some());

@@ -50,7 +50,7 @@ impl Timing {
             return Err("hold must be at least three times beat");
         }
         if self.hold + KILL >= self.wait - self.wait / DRIFT {
-            return Err("wait must be longer than hold by a twentieth and 120 ms");
+            return Err("wait must be at least 5 % and 120 ms longer than hold");
         }
         Ok(())
     }

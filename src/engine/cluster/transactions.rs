@@ -131,8 +131,8 @@ impl Cluster {
                         self.look_again();
                         return self.unseen.push((revision, id));
                     }
-                    Answer::Refused => Err("it has changed meanwhile".into()),
-                    Answer::Unknown => Err("the store gave no answer: it may be done, or not".into()),
+                    Answer::Refused => Err("the cluster state changed in the meantime".into()),
+                    Answer::Unknown => Err("etcd did not respond: the request may or may not have taken effect".into()),
                 };
                 self.removing.retain(|(of, _)| *of != id);
                 effects.push(Effect::Reply { id, result });

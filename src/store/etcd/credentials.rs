@@ -119,7 +119,7 @@ impl Login {
         let now = self.password.used();
         let mut logins = lock(&self.logins);
         if password != now && logins.refused.replace(now.clone()) != Some(now) {
-            warn("etcd refuses the new password in etcd_password_file, and takes the one from before");
+            warn("etcd refuses the new password in etcd_password_file; the previous password stays in use");
         }
         logins.taken = Some(password);
     }

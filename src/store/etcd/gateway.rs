@@ -339,11 +339,11 @@ impl Problem {
         } else if self.message.contains("permission denied") {
             " (its user needs read and write below /woodward/)"
         } else if self.message.contains("user name is empty") {
-            " (it wants a login: etcd_user and etcd_password_file in the settings)"
+            " (etcd requires a login: set etcd_user and etcd_password_file)"
         } else {
             ""
         };
-        format!("etcd says: {words}{help}")
+        format!("etcd reports: {words}{help}")
     }
 }
 
@@ -363,7 +363,7 @@ fn number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
 
 fn bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
     let text = String::deserialize(deserializer)?;
-    from_base64(&text).ok_or_else(|| serde::de::Error::custom("no base64"))
+    from_base64(&text).ok_or_else(|| serde::de::Error::custom("invalid base64"))
 }
 
 const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";

@@ -215,10 +215,10 @@ impl Member {
         let before = std::mem::replace(&mut known.fault, fault.cloned());
         match fault {
             Some(fault) if fault.is_news_after(before.as_ref()) => {
-                tracing::warn!(member = %self.name, why = %fault.why, "a member of the store cannot be used");
+                tracing::warn!(member = %self.name, why = %fault.why, "an etcd member cannot be used");
             }
             None if before.is_some() => {
-                tracing::info!(member = %self.name, "a member of the store can be used again");
+                tracing::info!(member = %self.name, "an etcd member can be used again");
             }
             _ => {}
         }
@@ -238,7 +238,7 @@ impl Member {
             answer => answer.map(|answer| answer.0.header),
         };
         let header = header.and_then(|header| match header.cluster_id {
-            0 => Err(Fault::refused(false, "it talks nonsense: it does not say which cluster it is of")),
+            0 => Err(Fault::refused(false, "invalid response: no cluster ID")),
             _ => Ok(header),
         });
         self.note(STATUS, header.as_ref().err());
@@ -263,7 +263,7 @@ impl Member {
                 _ => Ok(()),
             }
         };
-        timeout_at(until, asked).await.unwrap_or_else(|_| Err("it does not answer in time".to_owned()))
+        timeout_at(until, asked).await.unwrap_or_else(|_| Err("the request timed out".to_owned()))
     }
 
     /// Who leads, as far as it knows and tells.
@@ -312,7 +312,7 @@ impl Member {
                 answer => return answer.map_err(Refusal::fault),
             }
         }
-        Err(Fault::refused(false, "it does not know its own login"))
+        Err(Fault::refused(false, "it rejects the token that it issued"))
     }
 
     /// One question with all of its answer.
@@ -329,7 +329,7 @@ impl Member {
         let body = match timeout_at(until, http::whole(incoming)).await {
             Ok(Ok(body)) => body,
             Ok(Err(why)) => return Err(Refusal::Fault(Fault::away(true, why))),
-            Err(_) => return Err(Refusal::Fault(Fault::away(true, "it does not finish its answer"))),
+            Err(_) => return Err(Refusal::Fault(Fault::away(true, "the response is incomplete"))),
         };
         // The last bytes may be here before the connection knows that it is free.
         let free = timeout_at(until, connection.ready()).await.is_ok_and(|ready| ready);
@@ -385,7 +385,7 @@ impl Member {
                 // It was closed while it was idle.
                 Ok(Err(miss)) if !miss.sent && !fresh => {}
                 Ok(Err(miss)) => return Err(Refusal::Fault(Fault::away(miss.sent, miss.why))),
-                Err(_) => return Err(Refusal::Fault(Fault::away(true, "it does not answer in time"))),
+                Err(_) => return Err(Refusal::Fault(Fault::away(true, "the request timed out"))),
             }
         }
     }
@@ -408,7 +408,7 @@ impl Member {
                 match timeout_at(until, connection.post(&self.place, path, &headers, body.clone())).await {
                     Ok(Ok(response)) => response,
                     Ok(Err(miss)) => return Err(Fault::away(miss.sent, miss.why)),
-                    Err(_) => return Err(Fault::away(true, "it does not answer in time")),
+                    Err(_) => return Err(Fault::away(true, "the request timed out")),
                 };
             let (head, incoming) = response.into_parts();
             if head.status == StatusCode::OK {
@@ -422,14 +422,14 @@ impl Member {
                 refusal => return Err(refusal.fault()),
             }
         }
-        Err(Fault::refused(false, "it does not know its own login"))
+        Err(Fault::refused(false, "it rejects the token that it issued"))
     }
 
     /// What to show with each question, if there are logins here. One that is slower than the question it is for goes on, and is
     /// there for the next one.
     async fn token(self: &Arc<Self>, until: Instant) -> Result<Option<Arc<str>>, Fault> {
         let Some(login) = &self.common.credentials.login else { return Ok(None) };
-        let late = || Fault::away(false, "it does not answer a login in time");
+        let late = || Fault::away(false, "the login timed out");
         let alone = timeout_at(until, self.login.clone().lock_owned()).await.map_err(|_| late())?;
         let (token, refused) = {
             let known = lock(&self.known);
@@ -497,9 +497,9 @@ impl Member {
         );
         match asked.await {
             Ok(Anybody(LoggedIn { token, .. })) if !token.is_empty() => Ok(Some(token.into())),
-            Ok(_) => Err(Fault::refused(false, "it answers a login without a token")),
+            Ok(_) => Err(Fault::refused(false, "the login response contains no token")),
             Err(Refusal::Problem(problem)) if problem.is_open() => {
-                tracing::warn!(member = %self.name, "a login is set up here, and the store asks nobody for one");
+                tracing::warn!(member = %self.name, "a login is configured, but etcd has authentication disabled");
                 Ok(None)
             }
             Err(refusal) => {
@@ -582,7 +582,7 @@ impl Member {
         };
         timeout_at(until, asked)
             .await
-            .unwrap_or_else(|_| Err(Fault::away(false, "it does not answer in time")))?;
+            .unwrap_or_else(|_| Err(Fault::away(false, "the request timed out")))?;
         Ok(connection)
     }
 
@@ -611,7 +611,7 @@ impl Member {
                     return Ok(connection);
                 }
                 Ok(Err(error)) => why = format!("cannot connect: {error}"),
-                Err(_) => why = "cannot connect: nobody answers".to_owned(),
+                Err(_) => why = "cannot connect: timed out".to_owned(),
             }
         }
         lock(&self.known).unreachable = true;
@@ -637,7 +637,7 @@ impl Member {
                 }
             }
             if timeout_at(until, looked).await.is_err() {
-                return Err(format!("cannot find {}: the name server does not answer", self.place.host));
+                return Err(format!("cannot resolve {}: the name server does not respond", self.place.host));
             }
         }
     }
@@ -663,9 +663,9 @@ impl Member {
                     known.no_address = None;
                 }
                 Ok(_) => {
-                    known.no_address = Some(format!("cannot find {}: it has no address", this.place.host))
+                    known.no_address = Some(format!("cannot resolve {}: it has no address", this.place.host))
                 }
-                Err(error) => known.no_address = Some(format!("cannot find {}: {error}", this.place.host)),
+                Err(error) => known.no_address = Some(format!("cannot resolve {}: {error}", this.place.host)),
             }
             known.looking = false;
             known.look_again = Some(Instant::now() + RETRY_DELAY);
@@ -695,7 +695,7 @@ impl Refusal {
 }
 
 fn nonsense(perhaps: bool, error: &serde_json::Error) -> Fault {
-    Fault::refused(perhaps, format!("it talks nonsense: {error}"))
+    Fault::refused(perhaps, format!("invalid response: {error}"))
 }
 
 fn refusal(status: StatusCode, body: &[u8]) -> Refusal {
@@ -705,7 +705,7 @@ fn refusal(status: StatusCode, body: &[u8]) -> Refusal {
             false,
             "it has no /v3 gateway: etcd 3.4 or newer is needed, with --enable-grpc-gateway",
         )),
-        _ => Refusal::Fault(Fault::refused(true, format!("it answers {status}{}", plain(body)))),
+        _ => Refusal::Fault(Fault::refused(true, format!("it responds with {status}{}", plain(body)))),
     }
 }
 
@@ -719,7 +719,7 @@ fn plain(body: &[u8]) -> String {
     };
     let line: String = line.chars().take(200).flat_map(char::escape_debug).collect();
     let help = if line.contains("CommonName") {
-        " (beside a login the certificate must have no common name: openssl req -subj /O=woodward)"
+        " (with a login, the certificate must have no common name: openssl req -subj /O=woodward)"
     } else {
         ""
     };

@@ -91,7 +91,7 @@ impl std::fmt::Debug for User {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenError {
     /// Nobody is named.
-    #[error("cannot use etcd: no member is named")]
+    #[error("cannot use etcd: no member is configured")]
     Nobody,
     /// A member is no address.
     #[error("cannot use {member} as a member of etcd: {why}")]
@@ -175,10 +175,10 @@ impl Common {
         self.raft.fetch_max(header.raft_term, Ordering::Relaxed);
         match self.cluster() {
             _ if header.cluster_id == 0 => {
-                Err("it talks nonsense: it does not say which cluster it is of".to_owned())
+                Err("invalid response: no cluster ID".to_owned())
             }
             Some(cluster) if cluster != header.cluster_id => {
-                Err(format!("it is of another etcd cluster ({:x}, not {cluster:x})", header.cluster_id))
+                Err(format!("it belongs to another etcd cluster ({:x}, not {cluster:x})", header.cluster_id))
             }
             _ => Ok(()),
         }
@@ -212,7 +212,7 @@ impl Etcd {
             match Place::read(&member, Some(DEFAULT_PORT)) {
                 Ok(place) if place.path == "/" => places.push((member, place)),
                 Ok(place) => {
-                    let why = format!("nothing may follow the port, and {} does", place.path);
+                    let why = format!("unexpected {} after the port", place.path);
                     return Err(OpenError::Member { member, why });
                 }
                 Err(why) => return Err(OpenError::Member { member, why }),
@@ -285,7 +285,7 @@ impl Shared {
             // Whoever else has settled it meanwhile has asked the same members.
             let settled = &self.common.cluster;
             if settled.compare_exchange(0, cluster, Ordering::AcqRel, Ordering::Acquire).is_ok() {
-                tracing::info!("the store is the etcd cluster {cluster:x}");
+                tracing::info!("using the etcd cluster {cluster:x}");
             }
         }
         if self.common.base().is_none() {
@@ -304,7 +304,7 @@ impl Shared {
         match serde_json::from_slice::<Counts>(&entry.value) {
             Ok(Counts { add, cluster }) => (Base { add, at: entry.mod_revision }, Some(cluster)),
             Err(error) => {
-                tracing::warn!("cannot read {key} in the store: {error}");
+                tracing::warn!("cannot read {key} in etcd: {error}");
                 (Base { add: 0, at: entry.mod_revision }, None)
             }
         }
@@ -340,14 +340,14 @@ impl Shared {
         Err(match faults.into_iter().next() {
             _ if clusters.len() > 1 => StoreError::Refused {
                 member: "all its members".to_owned(),
-                why: "they are of different etcd clusters, and none has more than half of them".to_owned(),
+                why: "they belong to different etcd clusters, and no cluster has a majority of them".to_owned(),
             },
             Some(StoreError::Away { member, why }) if !answers.is_empty() => StoreError::Away {
                 member,
-                why: format!("{why}; more than half of {of} {members} must answer at first"),
+                why: format!("{why}; more than half of {of} {members} must respond at startup"),
             },
             Some(error) => error,
-            None => StoreError::Away { member: "any member".to_owned(), why: "nobody answers".to_owned() },
+            None => StoreError::Away { member: "any member".to_owned(), why: "no member responds".to_owned() },
         })
     }
 
@@ -497,7 +497,7 @@ impl Shared {
 
     fn believe(&self, cluster: u64, base: Base) {
         if self.common.cluster.swap(cluster, Ordering::AcqRel) != cluster {
-            tracing::warn!("the store is the etcd cluster {cluster:x} from now on: a person has said so");
+            tracing::warn!("using the etcd cluster {cluster:x} from now on, as confirmed by an operator");
         }
         self.common.count_from(base);
         self.members.iter().for_each(|member| member.begin_anew());
@@ -543,7 +543,7 @@ impl Shared {
         self.settled().await?;
         let until = Instant::now() + self.patience();
         let Some(to) = self.members.iter().find(|member| member.name == wanted) else {
-            return refused("the settings name no such member");
+            return refused("no such member is configured");
         };
         let status = to.state(until).await.map_err(|fault| fault.error(to))?;
         let id = status.header.member_id;
@@ -557,7 +557,7 @@ impl Shared {
             }
         }
         let Some(leader) = self.members.iter().find(|member| member.id() == Some(status.leader)) else {
-            return refused("its leader is not among the members that the settings name");
+            return refused("its leader is not among the configured members");
         };
         let body = gateway::lead(id);
         let asked = leader.ask::<Led>(Lane::Call, "/v3/maintenance/transfer-leadership", body, until);

@@ -60,7 +60,7 @@ pub(super) async fn run(shared: Arc<Shared>, after: u64, news: UnboundedSender<W
         let end = if shared.settled().await.is_ok() {
             follow(&shared, &member, base, &mut told, &news).await
         } else {
-            End::Fault(Fault::away(false, "it is not known which cluster it is of"))
+            End::Fault(Fault::away(false, "its cluster ID is unknown"))
         };
         match end {
             End::Unwanted => return,
@@ -72,7 +72,7 @@ pub(super) async fn run(shared: Arc<Shared>, after: u64, news: UnboundedSender<W
             End::Fault(fault) => {
                 failed = Some(at);
                 if answer != fault.why {
-                    tracing::warn!(member = %member.name, why = %fault.why, "a watch goes on through another member");
+                    tracing::warn!(member = %member.name, why = %fault.why, "a watch continues on another member");
                     answer = fault.why;
                 }
             }
@@ -116,7 +116,7 @@ async fn follow(
             () = sleep_until(look) => {
                 look = Instant::now() + lag;
                 if owed > *told {
-                    return End::Fault(Fault::away(false, "its watch does not tell what has changed"));
+                    return End::Fault(Fault::away(false, "its watch does not report what changed"));
                 }
                 owed = shared.common.written.load(Ordering::Relaxed);
                 if heard.max(asked).elapsed() >= patience {
@@ -124,7 +124,7 @@ async fn follow(
                     match shared.range(gateway::revision(&shared.prefix)).await {
                         Ok(now) if now.header.revision < *told => return End::Lost,
                         Ok(now) if now.header.revision > *told => {
-                            return End::Fault(Fault::away(false, "its watch is silent though the store has gone on"));
+                            return End::Fault(Fault::away(false, "its watch is silent although the revision has advanced"));
                         }
                         // Nothing new, or nobody to ask: another member would tell no more.
                         Ok(_) | Err(_) => {}
@@ -136,9 +136,9 @@ async fn follow(
         let data = match frame {
             Some(Ok(frame)) => frame.into_data().unwrap_or_default(),
             Some(Err(error)) => {
-                return End::Fault(Fault::away(false, format!("its watch broke off: {error}")));
+                return End::Fault(Fault::away(false, format!("its watch was interrupted: {error}")));
             }
-            None => return End::Fault(Fault::away(false, "its watch has ended")),
+            None => return End::Fault(Fault::away(false, "its watch was closed")),
         };
         rest.extend_from_slice(&data);
         while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
@@ -154,14 +154,14 @@ async fn follow(
                 }
                 Ok(_) => {}
                 Err(error) => {
-                    return End::Fault(Fault::refused(false, format!("its watch talks nonsense: {error}")));
+                    return End::Fault(Fault::refused(false, format!("invalid watch response: {error}")));
                 }
             }
             heard = Instant::now();
             look = heard + lag;
         }
         if rest.len() > MAX_LINE {
-            return End::Fault(Fault::refused(false, "its watch talks nonsense: a line without end"));
+            return End::Fault(Fault::refused(false, "invalid watch response: unterminated line"));
         }
     }
 }
@@ -184,7 +184,7 @@ fn tell(
     if batch.canceled {
         member.forget_login();
         let why = if batch.cancel_reason.is_empty() { "no reason given" } else { &batch.cancel_reason };
-        return Some(End::Fault(Fault::refused(false, format!("it has ended the watch: {why}"))));
+        return Some(End::Fault(Fault::refused(false, format!("it cancelled the watch: {why}"))));
     }
     split.extend(batch.events);
     if batch.fragment {
