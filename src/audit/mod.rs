@@ -191,8 +191,12 @@ impl Auditor<'_> {
         if a.record == b.record {
             return match a.lines.1 {
                 Some(end) if end <= b.lines.0 => Order::Proved("order", gap(a.until.unwrap_or(b.from))),
-                Some(_) => Order::Overlap(format!("{names}: the later epoch started before the earlier one had stopped")),
-                None => Order::Overlap(format!("{names}: the later epoch started, and the earlier one has no recorded stop")),
+                Some(_) => Order::Overlap(format!(
+                    "{names}: the later epoch started before the earlier one had stopped"
+                )),
+                None => Order::Overlap(format!(
+                    "{names}: the later epoch started, and the earlier one has no recorded stop"
+                )),
             };
         }
         if let (Some(until), true) = (a.until, self.gave_away(a, b)) {
@@ -212,7 +216,9 @@ impl Auditor<'_> {
                 "{names}: {gap} ms apart, and the clocks of these nodes may differ by {error} ms"
             )),
             (None, Some(latest)) if latest > error => Order::Proved("clocks", latest),
-            (None, _) => Order::Unproved(format!("{names}: the earlier epoch {}{}", a.how, self.silence(a, b))),
+            (None, _) => {
+                Order::Unproved(format!("{names}: the earlier epoch {}{}", a.how, self.silence(a, b)))
+            }
         }
     }
 

@@ -71,7 +71,7 @@ fn a_takeover_is_proved_by_clocks_when_the_gap_is_wider_than_they_differ() {
     assert!(found.proofs.is_empty() && found.overlaps.is_empty());
     assert!(found.unproved[0].contains("51 ms apart"), "{:?}", found.unproved);
     let found = one(&[dead(9400), b]);
-    assert!(found.overlaps[0].contains("b began 399 ms before a had ended"), "{:?}", found.overlaps);
+    assert!(found.overlaps[0].contains("b started 399 ms before a had stopped"), "{:?}", found.overlaps);
 }
 
 #[test]
@@ -121,7 +121,7 @@ fn what_has_no_end_on_record_is_not_called_proved() {
     let found = one(&[a, b]);
     assert!(found.proofs.is_empty() && found.overlaps.is_empty());
     let text = &found.unproved[0];
-    assert!(text.contains("started anew later; b had seen no beat of a for 3000 ms"), "{text}");
+    assert!(text.contains("rebooted later; b had seen no heartbeat from a for 3000 ms"), "{text}");
 }
 
 #[test]
@@ -180,7 +180,7 @@ fn a_service_started_outside_every_epoch_is_named() {
             (3000, "acs/web", "started", &[]),
         ],
     );
-    assert_eq!(one(&[a]).unproved, ["acs/web was started on a outside every epoch"]);
+    assert_eq!(one(&[a]).unproved, ["acs/web was started on a outside any epoch"]);
 }
 
 /// What a node has told, each fact with its number, of a node that was started anew once.
@@ -301,7 +301,7 @@ fn two_machines_of_one_name_are_not_taken_for_one_that_has_told_it_twice() {
     let found = one(&nodes::records(vec![machine(1000, "one", "10"), machine(2000, "two", "10")]));
     assert!(found.overlaps[0].contains("one epoch has two owners"), "{found:?}");
     let found = one(&nodes::records(vec![machine(1000, "one", "10"), machine(2000, "two", "20")]));
-    assert!(found.overlaps[0].contains("began before the earlier had ended"), "{found:?}");
+    assert!(found.overlaps[0].contains("started before the earlier one had stopped"), "{found:?}");
     let found = one(&nodes::records(vec![machine(1000, "one", "10"), machine(9000, "two", "20")]));
     assert_eq!((found.overlaps.len(), how(&found)), (0, vec!["order"]));
 }

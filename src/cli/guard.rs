@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use crate::guard::{connect, lock, proxy};
 
-/// Guards for what nodes share: older tokens are refused
+/// Protect a shared resource with fencing tokens
 #[derive(clap::Args)]
 pub struct Args {
     #[command(subcommand)]

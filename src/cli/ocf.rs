@@ -56,7 +56,7 @@ const MAX_HOST_SILENCE: Duration = Duration::from_secs(20);
 /// A stop that Pacemaker is about to cut off says so long before what does not end.
 const LAST_WORDS: Duration = Duration::from_secs(3);
 
-/// An action of the resource agent `ocf:woodward:tree`
+/// Run an action of the resource agent `ocf:woodward:tree`
 #[derive(clap::Args)]
 pub struct Args {
     #[arg(value_parser = ["start", "stop", "monitor", "status", "validate-all", "meta-data", "reload", "reload-agent", "host"])]
@@ -135,7 +135,10 @@ fn directory(host: &Host) -> &Path {
 impl Agent {
     fn here() -> Result<Agent, (Rc, String)> {
         let Some(tree) = given("OCF_RESKEY_tree").map(PathBuf::from) else {
-            return Err((Rc::Configured, "the parameter `tree` is missing: set it to the path of a tree file".to_owned()));
+            return Err((
+                Rc::Configured,
+                "the parameter `tree` is missing: set it to the path of a tree file".to_owned(),
+            ));
         };
         let words = given("OCF_RESKEY_vars").unwrap_or_default();
         let wrong = |why: &str| (Rc::Configured, format!("the parameter `vars` cannot be read: {why}"));
@@ -266,7 +269,10 @@ impl Agent {
             0 => Err(not_running()),
             left => Err((
                 Rc::Generic,
-                format!("the woodward process of {} was killed; {left} of its services are still running", self.id),
+                format!(
+                    "the woodward process of {} was killed; {left} of its services are still running",
+                    self.id
+                ),
             )),
         }
     }
@@ -290,7 +296,8 @@ impl Agent {
             fs::write(&starting, "").map_err(|e| failed("cannot record its start", &e))?;
             let history = places.history.as_deref().filter(|history| history.is_dir());
             let token = self.next_token(history.unwrap_or(&places.run))?;
-            let (_, log) = detach::log(&places).map_err(|(_, error)| failed("cannot open its log", &error))?;
+            let (_, log) =
+                detach::log(&places).map_err(|(_, error)| failed("cannot open its log", &error))?;
             let errors = log.try_clone().map_err(|e| failed("cannot open its log", &e))?;
             let program = std::env::current_exe().map_err(|e| failed("cannot run woodward", &e))?;
             let mut command = Command::new(program);
@@ -545,23 +552,23 @@ fn meta_data() -> String {
 <resource-agent name="tree" version="{version}">
 <version>1.0</version>
 <longdesc lang="en">
-A supervision tree of woodward as one resource. Order, readiness and restarts inside the tree are woodward's; when it gives
-up, the tree fails here and Pacemaker moves it.
+Runs a woodward supervision tree as one resource. woodward handles start order, readiness and restarts inside the tree.
+When the tree exceeds its restart limit, the resource fails on this node and Pacemaker moves it.
 </longdesc>
 <shortdesc lang="en">A woodward supervision tree</shortdesc>
 <parameters>
 <parameter name="tree" unique="1" required="1">
-<longdesc lang="en">The tree file, at the same place on all nodes.</longdesc>
+<longdesc lang="en">The path of the tree file, which must be the same on all nodes.</longdesc>
 <shortdesc lang="en">tree file</shortdesc>
 <content type="string"/>
 </parameter>
 <parameter name="vars" unique="0">
-<longdesc lang="en">Variables of the tree, NAME=VALUE, separated by blanks and quoted as in a shell.</longdesc>
+<longdesc lang="en">Variables of the tree as NAME=VALUE, separated by spaces and quoted as in a shell.</longdesc>
 <shortdesc lang="en">variables</shortdesc>
 <content type="string" default=""/>
 </parameter>
 <parameter name="program">
-<longdesc lang="en">The program, where it is not found by its name.</longdesc>
+<longdesc lang="en">The path of the woodward program, if it is not in PATH.</longdesc>
 <shortdesc lang="en">program</shortdesc>
 <content type="string" default="woodward"/>
 </parameter>

@@ -8,7 +8,7 @@ use crate::pacemaker::config::Config;
 use crate::pacemaker::write;
 use crate::report::{Code, Failure, end, print};
 
-/// Writes what a Pacemaker has to know of a tree
+/// Generate Pacemaker configuration for trees
 #[derive(clap::Args)]
 pub struct Args {
     #[command(subcommand)]
@@ -20,20 +20,20 @@ enum Verb {
     Generate(Generate),
 }
 
-/// Makes resources, addresses and places of tree files
+/// Generate resources, addresses and constraints from tree files
 ///
-/// Each tree becomes one resource of the agent ocf:woodward:tree. Where it runs
-/// comes from its [failover] table; docs/guides/pacemaker.md has the rules. Trees that
-/// name each other in `with` or `apart` belong in one call.
+/// Each tree becomes one resource of the agent ocf:woodward:tree. Its [failover]
+/// table determines where it runs; see docs/guides/pacemaker.md for the rules. Pass
+/// trees that name each other in `with` or `apart` in the same call.
 #[derive(clap::Args)]
 struct Generate {
     /// Tree files
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
-    /// Language: that of crmsh, of pcs, or XML
+    /// The output format: crmsh commands, a pcs script, or CIB XML
     #[arg(long, value_name = "LANGUAGE", default_value = "crm", value_parser = ["crm", "pcs", "cib"])]
     format: String,
-    /// Where the file lies on the nodes [default: where it lies here]; of several: their directory
+    /// The path of the tree file on the nodes, or the directory of several [default: the local path]
     #[arg(long, value_name = "PATH")]
     installed: Option<PathBuf>,
     /// Set a variable of the trees

@@ -46,7 +46,11 @@ pub(super) async fn cut(os: &Os, node: &str, agents: &[Agent]) -> Result<Vec<Age
             return Ok(level.into_iter().filter(|agent| agent.reboot).cloned().collect());
         }
     }
-    Err(if failures.is_empty() { format!("no fence agent is configured for {node}") } else { failures.join("; ") })
+    Err(if failures.is_empty() {
+        format!("no fence agent is configured for {node}")
+    } else {
+        failures.join("; ")
+    })
 }
 
 /// Gives a node its power back.

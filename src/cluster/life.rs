@@ -173,7 +173,8 @@ impl Life {
             // An apply may change the addresses while this waits.
             let plans = self.means.kernel.heads();
             let failover = plans.iter().find(|plan| *plan.tree.id == *self.group);
-            let failover = failover.and_then(|plan| plan.failover.as_ref()).ok_or("it is not in any tree file")?;
+            let failover =
+                failover.and_then(|plan| plan.failover.as_ref()).ok_or("it is not in any tree file")?;
             match self.means.network.enter(&self.group, term, &directory, failover) {
                 Ok(renewals) => break renewals,
                 Err(error) if !error.may_pass() => return Err(error.to_string()),
@@ -345,7 +346,7 @@ impl Life {
         }
         self.means.network.leave(&self.group);
         if let Err(error) = self.means.lease.unbind(&self.group) {
-            tracing::warn!(group = %self.group, %error, "cannot release a group from the lease guard");
+            tracing::warn!(group = %self.group, %error, "cannot release a group from the lease");
         }
     }
 

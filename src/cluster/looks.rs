@@ -149,9 +149,9 @@ impl AgentChecks {
                     let answer = fence::is_on(&os, &node, &agent, TIMEOUT).await;
                     let on = answer.as_ref().ok().copied();
                     let fault = match answer {
-                        Ok(false) if beats => {
-                            Some(format!("the agent reports that {node} is powered off, but {node} is sending heartbeats"))
-                        }
+                        Ok(false) if beats => Some(format!(
+                            "the agent reports that {node} is powered off, but {node} is sending heartbeats"
+                        )),
                         Ok(_) => None,
                         Err(why) => Some(why),
                     };
@@ -210,7 +210,7 @@ mod tests {
         let (well, ill) = ([look(None), look(None)], [look(None), look(Some("no route"))]);
         assert_eq!(changes(&well, &ill), ["fence_apc could not fence h2: no route"]);
         assert!(changes(&ill, &ill).is_empty());
-        assert_eq!(changes(&ill, &well), ["fence_apc could fence h2 again"]);
+        assert_eq!(changes(&ill, &well), ["fence_apc can fence h2 again"]);
     }
 
     #[test]

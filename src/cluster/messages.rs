@@ -81,16 +81,13 @@ pub fn fact(fact: &Fact) -> (&'static str, String) {
         Fact::StoreOlder { revision, seen } => {
             let what = match revision {
                 0 => "etcd was replaced by a different etcd cluster".to_owned(),
-                _ => format!(
-                    "etcd is at revision {revision} but was at {seen}: it was restored or emptied"
-                ),
+                _ => format!("etcd is at revision {revision} but was at {seen}: it was restored or emptied"),
             };
             ("store_older", format!("{what}; no group runs until an operator confirms it"))
         }
-        Fact::NameTaken => (
-            "name_taken",
-            "another running machine has this node's name, so this node waits".to_owned(),
-        ),
+        Fact::NameTaken => {
+            ("name_taken", "another running machine has this node's name, so this node waits".to_owned())
+        }
         Fact::NodeDead { node, silent } => {
             ("node_dead", format!("{node} is dead: no heartbeat for {}", time(*silent)))
         }
@@ -104,17 +101,20 @@ pub fn fact(fact: &Fact) -> (&'static str, String) {
                 (Some(from), None) => format!("from {from} to no node"),
                 (None, None) => "to no node".to_owned(),
             };
-            ("group_given", format!("given {whom}, epoch {}: {}", epoch.0, why(reason)))
+            ("group_given", format!("assigned {whom}, epoch {}: {}", epoch.0, why(reason)))
         }
         Fact::Starting { epoch, .. } => ("group_starting", format!("is starting here, epoch {}", epoch.0)),
         Fact::Active { took, .. } => ("group_active", format!("is up here, after {}", time(*took))),
         Fact::Stopping { .. } => ("group_stopping", "is stopping here".to_owned()),
         Fact::Down { took, .. } => ("group_down", format!("is down here, after {}", time(*took))),
-        Fact::Stuck { .. } => {
-            ("group_stuck", "was killed here but has not exited; no other node starts it until it has".to_owned())
-        }
+        Fact::Stuck { .. } => (
+            "group_stuck",
+            "was killed here but has not exited; no other node starts it until it has".to_owned(),
+        ),
         Fact::Broken { why, .. } => ("group_broken", with("no node is able to run it", why)),
-        Fact::FailbackWaits { to, why, .. } => ("failback_waits", format!("failback to {to} is waiting: {why}")),
+        Fact::FailbackWaits { to, why, .. } => {
+            ("failback_waits", format!("failback to {to} is waiting: {why}"))
+        }
         Fact::NotMoved { why, .. } => ("move_refused", with("the move was refused", why)),
         Fact::Paused { lasts } => {
             let text = format!(
@@ -123,9 +123,10 @@ pub fn fact(fact: &Fact) -> (&'static str, String) {
             );
             ("maintenance", text)
         }
-        Fact::Maintenance { on: true } => {
-            ("maintenance", "maintenance mode is on: automatic starts, moves and takeovers are suspended".to_owned())
-        }
+        Fact::Maintenance { on: true } => (
+            "maintenance",
+            "maintenance mode is on: automatic starts, moves and takeovers are suspended".to_owned(),
+        ),
         Fact::Maintenance { on: false } => ("maintenance", "maintenance mode is off".to_owned()),
     }
 }
@@ -206,7 +207,7 @@ mod tests {
         assert_eq!(line.path, "acs");
         assert_eq!(
             line.text,
-            "given from h1 to h2, epoch 512: its node was dead: no beat for 3s, and it was fenced"
+            "assigned from h1 to h2, epoch 512: its node was dead: no heartbeat for 3s, and it was fenced"
         );
         assert_eq!(
             (line.number("epoch"), line.word("to"), line.word("node")),
@@ -215,11 +216,11 @@ mod tests {
         let over = Fact::TermOver {
             term: Term(4),
             groups: vec!["acs".into(), "grid".into()],
-            why: "no beat was confirmed in time".to_owned(),
+            why: "no heartbeat was confirmed in time".to_owned(),
         };
         let told = lines(&over, "h1", 7, 1);
         let paths: Vec<&str> = told.iter().map(|line| line.path.as_str()).collect();
         assert_eq!(paths, ["", "acs", "grid"]);
-        assert_eq!(told[0].text, "term 4 is over: no beat was confirmed in time; killed: acs, grid");
+        assert_eq!(told[0].text, "term 4 is over: no heartbeat was confirmed in time; killed: acs, grid");
     }
 }

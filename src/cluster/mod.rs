@@ -96,13 +96,13 @@ impl Problem {
     /// What to do about it.
     pub fn hint(&self) -> Option<&'static str> {
         match self {
-            Problem::NoControlGroups { .. } => {
-                Some("run woodward as root, or in a delegated cgroup")
-            }
+            Problem::NoControlGroups { .. } => Some("run woodward as root, or in a delegated cgroup"),
             Problem::Undead { .. } => {
                 Some("the processes are stuck in the kernel: fix the disk or file server, or reboot")
             }
-            Problem::Network(error) => error.hint().or(Some("to run without the gate, set gate = false in [failover]")),
+            Problem::Network(error) => {
+                error.hint().or(Some("to run without the gate, set gate = false in [failover]"))
+            }
         }
     }
 }

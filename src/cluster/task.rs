@@ -428,7 +428,9 @@ impl Task {
                             refused = Some(why);
                         }
                     }
-                    Err(error @ StoreError::Away { .. }) => tracing::info!(%error, "the cluster state has not been read from etcd"),
+                    Err(error @ StoreError::Away { .. }) => {
+                        tracing::info!(%error, "the cluster state has not been read from etcd")
+                    }
                 }
                 tokio::time::sleep(RETRY_DELAY).await;
             }

@@ -112,7 +112,7 @@ async fn agents_are_tried_in_turn_and_a_failed_one_again_the_next_time() {
     std::fs::write(bed.dir.path().join("mended"), "").expect("it is mended");
     assert_eq!(fence(&bed.os, "h2", &alone).await, Ok(()));
     assert!(!bed.dir.path().join("other.asked").exists(), "an agent of another node was asked");
-    assert_eq!(fence(&bed.os, "h2", &[]).await, Err("no fence agent is named for h2".to_owned()));
+    assert_eq!(fence(&bed.os, "h2", &[]).await, Err("no fence agent is configured for h2".to_owned()));
 }
 
 #[tokio::test]
@@ -137,7 +137,10 @@ async fn an_agent_that_hangs_lies_or_is_not_there_has_failed_and_tells_no_secret
         }
     }
     assert!(why.contains("hangs: action=off: it did not finish in time"), "{why}");
-    assert!(why.contains("lies: it says that the node was switched off, and that it is on"), "{why}");
+    assert!(
+        why.contains("lies: the agent reported that it switched the node off, but the power is still on"),
+        "{why}"
+    );
     assert!(
         why.contains("tells: action=off: exit 3: action=off passwd=*** plug=h2 nodename=h2")
             && !why.contains("s3cret"),
@@ -295,7 +298,7 @@ async fn each_long_absence_of_the_store_is_told_and_its_end_too() {
         };
         timeout(crate::wait::timeout(), tried).await.unwrap_or_else(|_| panic!("not told: {words}, {times}"));
     };
-    let (away, back) = ("h2 does not reach its store", "h2 reaches its store again");
+    let (away, back) = ("h2 cannot reach etcd", "h2 can reach etcd again");
     mail.tell(&Fact::StoreAway { left: 900 });
     passes(6).await;
     told(away, 1).await;
@@ -326,7 +329,7 @@ async fn an_options_file_that_cannot_be_read_in_time_holds_up_nobody_else() {
         ..bed.agent("switch", SWITCH)
     };
     let why = fence(&bed.os, "h2", &[agent]).await.expect_err("nobody has said its options");
-    assert!(why.ends_with("/options: it takes too long"), "{why}");
+    assert!(why.ends_with("/options: timed out"), "{why}");
     // Whoever reads it is let go.
     std::fs::write(&fifo, "").expect("somebody reads");
 }

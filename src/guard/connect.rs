@@ -15,20 +15,21 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Before the next connection is taken when none could be.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Connects through a guard proxy with this service's token
+/// Connect through a guard proxy with this service's fencing token
 ///
-/// Standard input and output are the connection; with --listen, each connection
-/// there is one to the proxy. The token is that of FENCING_TOKEN_FILE, else of
-/// FENCING_TOKEN, as woodward gives it to services of a tree with [failover].
+/// Standard input and output are forwarded to the proxy. With --listen, incoming
+/// connections are forwarded instead. The token is read from FENCING_TOKEN_FILE,
+/// or else from FENCING_TOKEN. woodward sets these for the services of a tree with
+/// a [failover] table.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Where the proxy listens
+    /// The address of the guard proxy
     #[arg(value_name = "HOST:PORT")]
     proxy: String,
-    /// The group; else that of WOODWARD_GROUP
+    /// The failover group [default: $WOODWARD_GROUP]
     #[arg(long, value_name = "NAME")]
     group: Option<String>,
-    /// Stay, and connect whoever connects here
+    /// Listen here and forward each connection to the proxy
     #[arg(long, value_name = "HOST:PORT")]
     listen: Option<String>,
 }

@@ -32,25 +32,25 @@ const SETTLES: Duration = Duration::from_millis(50);
 /// How often it tries to put its record there, against others who do the same.
 const ATTEMPTS: usize = 20;
 
-/// Runs a command as long as no newer token is in a shared file
+/// Run a command until a newer fencing token takes its lock file
 ///
-/// The file may be on a file server. Whoever comes with a newer token takes it, also
-/// from one that is dead; the command of the older one is killed as soon as that is
-/// seen, and it cannot begin any more.
+/// The file may be on a file server. A guard with a newer token takes over the
+/// lock, even if the previous holder is dead. As soon as the older guard notices,
+/// it kills its command. A command with an outdated token cannot start.
 #[derive(clap::Args)]
 pub struct Args {
-    /// The file; its directory must be there
+    /// The lock file; its directory must exist
     file: PathBuf,
-    /// The group; else that of WOODWARD_GROUP
+    /// The failover group [default: $WOODWARD_GROUP]
     #[arg(long, value_name = "NAME")]
     group: Option<String>,
-    /// Look into the file this often
+    /// Check the lock file at this interval
     #[arg(long, value_name = "TIME", default_value = "200ms", value_parser = quantities::duration)]
     every: Duration,
-    /// Frozen for so long, the kernel kills both
+    /// Kill the guard and the command if the guard is frozen this long
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = quantities::duration)]
     fuse: Duration,
-    /// The command
+    /// The command to run
     #[arg(last = true, required = true, value_name = "COMMAND")]
     command: Vec<OsString>,
 }
@@ -279,7 +279,7 @@ mod tests {
         lock(dir.path(), 5, "h2").take().expect_err("an epoch has one owner");
         lock(dir.path(), 6, "h2").take().expect("it is newer");
         let why = lock(dir.path(), 5, "h1").take().expect_err("it is older").to_string();
-        assert_eq!(why, "h2 has it under token 6");
+        assert_eq!(why, "h2 holds it with token 6");
         let mut other = lock(dir.path(), 9, "h1");
         other.record.group = "other".into();
         other.take().expect_err("it is the lock of g");

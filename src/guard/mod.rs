@@ -30,8 +30,7 @@ fn token() -> Result<u64, Failure> {
 /// The group: as said, else the one this process belongs to.
 fn group(given: Option<&String>) -> Result<String, Failure> {
     let group = given.cloned().or_else(|| std::env::var("WOODWARD_GROUP").ok()).ok_or_else(|| {
-        Failure::usage("cannot guard: no group was specified")
-            .hint("pass --group, or set WOODWARD_GROUP")
+        Failure::usage("cannot guard: no group was specified").hint("pass --group, or set WOODWARD_GROUP")
     })?;
     match preamble::is_name(&group) {
         true => Ok(group),

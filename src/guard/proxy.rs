@@ -30,23 +30,23 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes that are passed on at once.
 const BUFFER_SIZE: usize = 64 << 10;
 
-/// A TCP proxy before what is shared: it refuses older tokens
+/// Run a TCP proxy that refuses outdated fencing tokens
 ///
-/// A connection begins with the line `WOODWARD/1 GROUP TOKEN`; `woodward guard
-/// connect` says it for clients that cannot. As soon as a newer token is seen, it is
-/// written down, and all connections of older ones are cut.
+/// Each connection must begin with the line `WOODWARD/1 GROUP TOKEN`. For clients
+/// that cannot send it, use `woodward guard connect`. When the proxy sees a newer
+/// token, it saves the token and closes all connections that use an older one.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Where clients connect to
+    /// The address that clients connect to
     #[arg(long, value_name = "HOST:PORT")]
     listen: String,
-    /// What is shared
+    /// The address of the shared resource
     #[arg(long, value_name = "HOST:PORT")]
     to: String,
-    /// Only this group; else each group for itself
+    /// Accept only this group [default: track each group separately]
     #[arg(long, value_name = "NAME")]
     group: Option<String>,
-    /// Keeps the newest tokens through a restart
+    /// Save the newest tokens in this file, so they survive a restart
     #[arg(long, value_name = "FILE")]
     state: Option<PathBuf>,
 }
@@ -180,9 +180,8 @@ async fn preamble(client: &mut TcpStream) -> Result<Option<(Preamble, Vec<u8>)>,
             Err(e) => return Err(e.into()),
         }
     };
-    let preamble = Preamble::read(&received[..end]).ok_or_else(|| {
-        Refusal::Words("the connection did not start with a guard handshake".into())
-    })?;
+    let preamble = Preamble::read(&received[..end])
+        .ok_or_else(|| Refusal::Words("the connection did not start with a guard handshake".into()))?;
     Ok(Some((preamble, received.split_off(end + 1))))
 }
 
@@ -296,8 +295,9 @@ impl Newest {
         for (n, line) in text.lines().enumerate() {
             let read = line.split_once(' ').and_then(|(group, epoch)| Some((group, epoch.parse().ok()?)));
             let (group, epoch) = read.filter(|(group, _)| is_name(group)).ok_or_else(|| {
-                cannot(format!("line {} is not `GROUP TOKEN`: {line:?}", n + 1))
-                    .hint("write the newest token into the file; deleting the file would let outdated tokens in")
+                cannot(format!("line {} is not `GROUP TOKEN`: {line:?}", n + 1)).hint(
+                    "write the newest token into the file; deleting the file would let outdated tokens in",
+                )
             })?;
             newest.groups.insert(group.to_owned(), watch::channel(epoch).0);
         }

@@ -218,8 +218,7 @@ pub fn times(plan: &Plan, notes: &mut Vec<String>) -> (u64, u64) {
     let id = &plan.tree.id;
     let mut whole = |time: Option<Duration>, what: &str| {
         if time.is_none() {
-            notes
-                .push(format!("{id} has no timeout for its {what}: using {}s", UNLIMITED.as_secs()));
+            notes.push(format!("{id} has no timeout for its {what}: using {}s", UNLIMITED.as_secs()));
         }
         let time = time.unwrap_or(UNLIMITED) + MARGIN;
         time.as_secs() + u64::from(time.subsec_nanos() > 0)

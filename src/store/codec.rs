@@ -617,9 +617,6 @@ mod tests {
             assert!(prefix.read(key.as_bytes(), b"1").is_err());
         }
         let result = prefix.read(b"/woodward/c/node/h1/beat", b"x").expect_err("it is no number");
-        assert!(
-            result.to_string().starts_with("cannot read /woodward/c/node/h1/beat in the store: "),
-            "{result}"
-        );
+        assert!(result.to_string().starts_with("cannot read /woodward/c/node/h1/beat in etcd: "), "{result}");
     }
 }

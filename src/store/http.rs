@@ -50,7 +50,9 @@ impl Place {
             None => (rest, "/".to_owned()),
         };
         if host.contains('@') {
-            return Err("set the user and password with etcd_user and etcd_password_file, not in the URL".to_owned());
+            return Err(
+                "set the user and password with etcd_user and etcd_password_file, not in the URL".to_owned()
+            );
         }
         let (host, given) = match host.strip_prefix('[') {
             Some(rest) => {

@@ -220,10 +220,9 @@ pub(crate) mod real {
         let text = read(file)?;
         PrivateKeyDer::from_pem_slice(&text).map_err(|error| {
             match String::from_utf8_lossy(&text).contains("ENCRYPTED") {
-                true => unusable(
-                    file,
-                    "the key is encrypted; remove its password with `openssl pkey -in FILE`",
-                ),
+                true => {
+                    unusable(file, "the key is encrypted; remove its password with `openssl pkey -in FILE`")
+                }
                 false => no_pem(file, error),
             }
         })
@@ -271,7 +270,7 @@ mod tests {
         let half = dir.path().join("half.pem");
         std::fs::write(&half, "-----BEGIN CERTIFICATE-----\nMIIB\n").expect("a file can be written");
         let message = Tls::open(&Files { ca: Some(half), ..Files::default() }).expect_err("it is refused");
-        assert!(message.to_string().ends_with("/half.pem: it breaks off"), "{message}");
+        assert!(message.to_string().ends_with("/half.pem: the file is truncated"), "{message}");
         for (files, file) in [
             (Files { ca: Some(gone.clone()), ..Files::default() }, &gone),
             (Files { ca: Some(empty.clone()), ..Files::default() }, &empty),

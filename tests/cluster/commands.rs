@@ -207,7 +207,7 @@ fn groups_are_moved_and_drained_by_word_and_the_records_prove_it() {
     let (one, two) = (site.record("n1"), site.record("n2"));
     let (text, code) = site.output("n3", &["audit", &one, &two]);
     assert_eq!(code, Some(0), "{text}");
-    assert!(text.contains("no two overlapped") && text.contains("by cause"), "{text}");
+    assert!(text.contains("no two overlapped") && text.contains("proved by handover"), "{text}");
     let sockets: Vec<String> = site.nodes.iter().map(|(_, bed)| bed.socket().display().to_string()).collect();
     let (live, code) = site.output("n3", &["audit", "--node", &sockets[0], "--node", &sockets[1]]);
     assert_eq!((&live, code), (&text, Some(0)));
@@ -371,7 +371,9 @@ fn a_group_that_no_node_can_run_waits_for_a_person() {
     site.crash("acs", "n2");
     site.wait("nobody to have it", |sheet| sheet["groups"][0]["node"].is_null());
     let why = || site.output("n1", &["why", "acs"]).0;
-    site.wait("the reason", |_| why().starts_with("acs is on no node: no node is able: n1: gave up there"));
+    site.wait("the reason", |_| {
+        why().starts_with("acs is on no node: no node is able to run it: n1: gave up there")
+    });
     let (text, code) = site.output("n1", &["forgive", "acs", "n1"]);
     assert_eq!(code, Some(0), "{text}");
     site.wait("the forgiven node", |_| site.home("acs").as_deref() == Some("n1"));

@@ -17,9 +17,9 @@ const LINES: [&str; 15] = [
     "its node was dead",
     "no quorum",
     "etcd refuses this node",
-    "the store is full",
-    "the store is older than it was",
-    "no node is able",
+    "etcd is full",
+    "etcd has lost data",
+    "no node is able to run it",
     "waits for fencing of",
     "could not fence",
     "drained by",
@@ -28,7 +28,7 @@ const LINES: [&str; 15] = [
     "another machine has this name",
     "other versions of its tree on",
     "the clock was set",
-    "before that",
+    "earlier moves",
 ];
 
 /// What was said has one of these words in it.
@@ -192,7 +192,7 @@ fn a_dead_node_is_not_called_fenced_before_it_is() {
     night.wait_for(two, "could not fence");
     let tried = night.nodes[two].client(&["cluster", "fence", "--test", "n1"]);
     assert_eq!(tried.status.code(), Some(1));
-    assert!(String::from_utf8_lossy(&tried.stdout).contains("n1 could not be fenced"));
+    assert!(String::from_utf8_lossy(&tried.stdout).contains("n1 cannot be fenced"));
     night.dies(one);
     let text = night.wait_for(two, "waits for fencing of");
     assert!(text.contains("0 of 1 group up") && !text.contains("fenced by"), "{text}");
@@ -227,7 +227,7 @@ fn without_a_store_nothing_is_called_up_and_a_restored_one_counts_by_one_word() 
     assert!(text.contains("0 of 1 group up"), "{text}");
     assert!(!night.why(one).contains("up for"));
     night.etcd.restore(0, &backup, None);
-    night.wait_for(one, "the store is older than it was");
+    night.wait_for(one, "etcd has lost data");
     assert!(night.status(one).contains("woodward cluster confirm --etcd"));
     // It may be taken though its answer was late: then there is nothing to confirm any more, and the node joins.
     night.nodes[one].wait("the word to be taken", |bed| {
@@ -242,7 +242,7 @@ fn a_full_store_is_said_to_be_full() {
     let one = night.node("n1", TREE);
     night.wait_until_up(one);
     night.etcd.fill();
-    night.wait_for(one, "the store is full");
+    night.wait_for(one, "etcd is full");
     // What the table says helps.
     let revision = night.etcd.ctl(&["endpoint", "status", "-w", "json"]);
     let revision: Value = serde_json::from_str(&revision).expect("it is JSON");
@@ -277,14 +277,14 @@ fn whose_word_it_is_and_which_nodes_differ_is_in_the_status() {
     assert_eq!(night.nodes[one].pid("acs/a"), process);
     night.nodes[one].wait("the silence of the store to be noticed", |bed| {
         let events = bed.ask(&["events"]);
-        events.rfind("the store does not answer") > events.rfind("the store answers again")
+        events.rfind("etcd does not respond") > events.rfind("etcd responds again")
     });
     night.etcd.start(0);
     night.etcd.wait_for(0);
     // Without a beat since then the end of the pause would be the end of its right, too.
     night.nodes[one].wait("a beat to be confirmed", |bed| {
         let events = bed.ask(&["events"]);
-        events.rfind("the store answers again") > events.rfind("the store does not answer")
+        events.rfind("etcd responds again") > events.rfind("etcd does not respond")
     });
     night.nodes[one]
         .wait("the word to be taken", |bed| bed.client(&["cluster", "pause", "off"]).status.success());
@@ -314,7 +314,7 @@ fn a_tree_that_moves_again_and_again_has_each_move_on_its_page() {
     let two = night.node("n2", &patient());
     night.shift(one, "n2");
     night.shift(two, "n1");
-    says(&night.why(one), "before that");
+    says(&night.why(one), "earlier moves");
     // It fails on each of them.
     for at in [one, two] {
         night.wait_until_up(at);
@@ -330,7 +330,7 @@ fn a_tree_that_moves_again_and_again_has_each_move_on_its_page() {
             });
         }
     }
-    night.wait_for(one, "no node is able");
+    night.wait_for(one, "no node is able to run it");
 }
 
 #[cfg(debug_assertions)]

@@ -214,7 +214,7 @@ fn live_through_it_all(engine: Engine, shared: &Path) -> Vec<(&'static str, &'st
     });
     let late = format!("echo late | FENCING_TOKEN=1 WOODWARD_GROUP=twin {program} guard connect c1:5000");
     let late = bed.shell("c1", &late);
-    assert!(String::from_utf8_lossy(&late.stderr).contains("token 1 of twin is over"), "{late:?}");
+    assert!(String::from_utf8_lossy(&late.stderr).contains("token 1 of twin is outdated"), "{late:?}");
     became.clone()
 }
 

@@ -193,7 +193,7 @@ fn a_proxy_that_was_killed_remembers_the_newest_token() {
         if round > 0 {
             let (_, answer) = proxy.asked(format!("WOODWARD/1 g {}\n", newest - 2).as_bytes());
             let words = format!(
-                "WOODWARD/1 refused: token {} of g is over, {} has been seen",
+                "WOODWARD/1 refused: token {} of g is outdated, {} has been seen",
                 newest - 2,
                 newest - 1
             );
@@ -218,13 +218,19 @@ fn what_does_not_begin_as_it_should_is_refused() {
     assert_eq!(answer, "WOODWARD/1 ok");
     for bytes in ["GET / HTTP/1.1\r\n\r\n", "WOODWARD/1 g x\n", "\n", &"x".repeat(5000), "WOODWARD/9 g 8\n"] {
         let answer = proxy.asked(bytes.as_bytes()).1;
-        assert!(answer.starts_with("WOODWARD/1 refused: this is not the beginning"), "{bytes:?}: {answer}");
+        assert!(
+            answer.starts_with("WOODWARD/1 refused: the connection did not start with"),
+            "{bytes:?}: {answer}"
+        );
     }
-    assert_eq!(proxy.asked(b"WOODWARD/1 h 9\n").1, "WOODWARD/1 refused: nobody of h is let in here");
+    assert_eq!(
+        proxy.asked(b"WOODWARD/1 h 9\n").1,
+        "WOODWARD/1 refused: this proxy does not accept the group h"
+    );
     // Somebody who only looks is not worth a line.
     drop(TcpStream::connect(&proxy.address).expect("it listens"));
     let (_, answer) = proxy.asked(b"WOODWARD/1 g 6\n6 too late\n");
-    assert_eq!(answer, "WOODWARD/1 refused: token 6 of g is over, 7 has been seen");
+    assert_eq!(answer, "WOODWARD/1 refused: token 6 of g is outdated, 7 has been seen");
     good.write_all(b"7 second\n").expect("it is still open");
     wait::until_some("what was let in", || (resource.count(7) == 2).then_some(()));
     assert_eq!(resource.lines, [7, 7]);
@@ -288,7 +294,7 @@ fn a_client_that_knows_nothing_of_tokens_is_connected() {
     assert_eq!(late.read(&mut [0; 8]).unwrap_or(0), 0, "it was refused");
     let (code, output) = Process::guard(&["connect", &proxy.address], "h1", 5).end();
     assert_eq!(code, Some(1));
-    assert!(output.contains("token 5 of g is over, 6 has been seen"), "{output}");
+    assert!(output.contains("token 5 of g is outdated, 6 has been seen"), "{output}");
 }
 
 /// Commands that append `NODE n` to a file beside the lock, every half millisecond.
@@ -394,12 +400,12 @@ fn a_newer_token_ends_the_command_of_an_older_one() {
     let new = storage.run(2, &["sleep", "1000"]);
     let (code, output) = old.end();
     assert_eq!(code, Some(1));
-    assert!(output.contains("under token 1: h2 has it under token 2"), "{output}");
+    assert!(output.contains("under token 1: h2 holds it with token 2"), "{output}");
     // SAFETY: plain call that does nothing.
     assert_ne!(unsafe { libc::kill(behind, 0) }, 0, "what it has forked is gone too");
     let (code, output) =
         storage.run(1, &["touch", &storage.dir.path().join("touched").to_string_lossy()]).end();
-    assert_eq!((code, output.contains("h2 has it under token 2")), (Some(1), true), "{output}");
+    assert_eq!((code, output.contains("h2 holds it with token 2")), (Some(1), true), "{output}");
     assert!(!storage.dir.path().join("touched").exists(), "it never began");
     // What an old one has put there in the instant it was frozen in is put right.
     let late = storage.dir.path().join("late");

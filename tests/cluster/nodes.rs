@@ -297,7 +297,7 @@ fn a_node_that_is_stopped_leaves_in_order_and_its_groups_go_on_elsewhere() {
     nodes.wait_for_words(&["n0", "n1"]);
     let given = facts(&nodes.nodes[1], "group_given");
     assert!(
-        given.last().expect("it was given")["text"].to_string().contains("its node was stopped in order")
+        given.last().expect("it was given")["text"].to_string().contains("its node was shut down cleanly")
     );
     assert!(facts(&nodes.nodes[1], "node_dead").is_empty(), "nobody had to find it dead");
     // The last one has nobody to give it to.
@@ -413,7 +413,7 @@ fn a_node_that_runs_nothing_is_shut_down_though_its_store_is_away() {
     node.run(&["g.toml"]);
     node.wait("a word about its tree", |node| {
         let status = node.client(&["status"]);
-        String::from_utf8_lossy(&status.stdout).contains("not known: the store has not answered yet")
+        String::from_utf8_lossy(&status.stdout).contains("unknown: etcd has not responded yet")
     });
     let refused = node.client(&["start", "g"]);
     let why = String::from_utf8_lossy(&refused.stderr).into_owned();

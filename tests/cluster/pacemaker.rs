@@ -348,7 +348,7 @@ fn the_agent_tells_what_gave_up_from_what_does_not_run() {
         let (found, text) = act(action);
         assert!(found == Some(code) && text.contains(output), "{action}: {found:?} {text}");
     };
-    is("monitor", 7, "ocf-exit-reason:t does not run");
+    is("monitor", 7, "ocf-exit-reason:t is not running");
     is("start", 0, "");
     is("monitor", 0, "");
     fs::write(place("bad"), "").expect("written");

@@ -104,7 +104,7 @@ async fn refusal(store: &dyn Store) -> String {
     let tried = async {
         loop {
             let error = message(store.read().await.expect_err("it is refused"));
-            if !error.contains("in time") {
+            if !error.contains("timed out") {
                 return error;
             }
         }
@@ -255,7 +255,7 @@ fn without_a_quorum_nothing_is_known_and_with_one_all_goes_on() {
         assert_eq!(store.commit(put(&[], &key, 2), true).await, Answer::Unknown);
         assert_eq!(store.commit(put(&[], &key, 2), false).await, Answer::Unknown);
         let error = message(store.read().await.expect_err("nobody can know"));
-        assert!(error.starts_with("cannot reach the store at http://127.0.0.1:"), "{error}");
+        assert!(error.starts_with("cannot reach etcd at http://127.0.0.1:"), "{error}");
         etcd.thaw(0);
         etcd.thaw(1);
         let done = surely(&store, &key, 3, true).await;
@@ -314,12 +314,12 @@ fn a_store_with_logins_wants_the_right_one_and_one_that_it_has_forgotten_is_rene
         ] {
             let store = open(with(name, password, etcd.urls()));
             let error = refusal(&store).await;
-            assert!(error.contains(why) && error.starts_with("cannot use the store at "), "{error}");
+            assert!(error.contains(why) && error.starts_with("cannot use etcd at "), "{error}");
             assert!(!error.contains("wrong"), "{error}");
             assert_eq!(store.commit(put(&[], &key, 1), false).await, Answer::Unknown);
         }
         let error = refusal(&open(patient(etcd.urls()))).await;
-        assert!(error.starts_with("cannot use the store at "), "{error}");
+        assert!(error.starts_with("cannot use etcd at "), "{error}");
         let store = open(with("woodward", "pass word", etcd.urls()));
         surely_first(&store, &key).await;
         store
@@ -647,10 +647,7 @@ fn by_tls_both_sides_show_who_they_are() {
         until(&mut watch, done).await;
         for (wrong, why) in [(files("other.pem", true), "certificate"), (files("ca.pem", false), "")] {
             let error = refusal(&with(wrong)).await;
-            assert!(
-                error.starts_with("cannot reach the store at https://") && error.contains(why),
-                "{error}"
-            );
+            assert!(error.starts_with("cannot reach etcd at https://") && error.contains(why), "{error}");
         }
     });
 }
@@ -682,7 +679,7 @@ fn a_member_of_another_cluster_is_not_believed() {
     runtime().block_on(async {
         // No more than half of them say the same.
         let error = refusal(&open(patient(vec![etcd.url(0), other.url(0)]))).await;
-        assert!(error.contains("of different etcd clusters"), "{error}");
+        assert!(error.contains("to different etcd clusters"), "{error}");
         // The same member by two names, and a stranger.
         let twice = etcd.url(0).replace("127.0.0.1", "localhost");
         let store = open(patient(vec![other.url(0), etcd.url(0), twice]));
@@ -692,7 +689,7 @@ fn a_member_of_another_cluster_is_not_believed() {
         }
         // The stranger may take its time to say who it is.
         let known = async {
-            while !fault(&store).contains("of another etcd cluster") {
+            while !fault(&store).contains("to another etcd cluster") {
                 surely(&store, &beat_of("h1"), 20, true).await;
             }
         };

@@ -27,7 +27,7 @@ const PROPAGATION_TIME: Duration = Duration::from_secs(3);
 /// How a word is given.
 #[derive(clap::Args)]
 pub struct RequestArgs {
-    /// Why, for those who see it
+    /// Record a reason, which `cluster status` shows
     #[arg(short, long = "message", value_name = "TEXT")]
     pub message: Option<String>,
     #[command(flatten)]
@@ -37,7 +37,7 @@ pub struct RequestArgs {
 /// How it is told.
 #[derive(clap::Args)]
 pub struct OutputArgs {
-    /// What is known afterwards, as an object
+    /// Print the resulting cluster status as JSON
     #[arg(long)]
     pub json: bool,
     #[command(flatten)]
@@ -47,7 +47,7 @@ pub struct OutputArgs {
 /// How long is waited.
 #[derive(clap::Args)]
 pub struct WaitArgs {
-    /// Do not wait until it is done
+    /// Return without waiting for the result
     #[arg(long)]
     no_wait: bool,
     /// Stop waiting after this time and exit with 75
@@ -63,12 +63,12 @@ impl WaitArgs {
     }
 }
 
-/// Moves a group to another node
+/// Move a group to another node
 #[derive(clap::Args)]
 pub struct MoveArgs {
-    /// Which tree
+    /// The failover group
     group: String,
-    /// Where to [default: the next best node]
+    /// The destination [default: the next preferred node]
     node: Option<String>,
     #[command(flatten)]
     wait: WaitArgs,
@@ -76,10 +76,10 @@ pub struct MoveArgs {
     request: RequestArgs,
 }
 
-/// Moves all groups off a node, and none back until `undrain`
+/// Move all groups off a node and keep them off until `undrain`
 #[derive(clap::Args)]
 pub struct DrainArgs {
-    /// Which node
+    /// The name of the node
     node: String,
     #[command(flatten)]
     wait: WaitArgs,
@@ -87,40 +87,40 @@ pub struct DrainArgs {
     request: RequestArgs,
 }
 
-/// Lets a node run groups again
+/// Allow a drained node to run groups again
 #[derive(clap::Args)]
 pub struct UndrainArgs {
-    /// Which node
+    /// The name of the node
     node: String,
     #[command(flatten)]
     output: OutputArgs,
 }
 
-/// Stops or resumes all that is done by itself, on all nodes
+/// Suspend or resume automatic starts, moves and takeovers
 #[derive(clap::Args)]
 pub struct MaintenanceArgs {
-    /// on or off
+    /// Turn maintenance mode on or off
     #[arg(value_parser = ["on", "off"])]
     on: String,
     #[command(flatten)]
     request: RequestArgs,
 }
 
-/// Forgets that a group gave up on a node
+/// Allow a group to run again on a node where it gave up
 #[derive(clap::Args)]
 pub struct ForgiveArgs {
-    /// Which tree
+    /// The failover group
     group: String,
-    /// Where [default: on all nodes]
+    /// The node to retry [default: all nodes]
     node: Option<String>,
     #[command(flatten)]
     output: OutputArgs,
 }
 
-/// Lets a group run again that was stopped, or is broken
+/// Start a group that was stopped or gave up on every node
 #[derive(clap::Args)]
 pub struct StartArgs {
-    /// Which tree
+    /// The failover group
     group: String,
     #[command(flatten)]
     wait: WaitArgs,
@@ -128,13 +128,13 @@ pub struct StartArgs {
     output: OutputArgs,
 }
 
-/// Says what no machine can know: that a dead node is off, or that etcd was restored on purpose
+/// Confirm that a dead node is off, or that etcd was restored
 #[derive(clap::Args)]
 pub struct ConfirmArgs {
-    /// Which node: its power is cut, or it was started anew
+    /// The node that you have switched off or rebooted
     #[arg(required_unless_present = "etcd")]
     node: Option<String>,
-    /// etcd was restored or moved on purpose: what is in it counts, for all nodes
+    /// Make all nodes accept an etcd that was restored or moved
     #[arg(long, conflicts_with = "node")]
     etcd: bool,
     #[command(flatten)]
@@ -150,7 +150,11 @@ pub fn shift(args: &MoveArgs) -> Result<Code, Failure> {
     let before = member.sheet.group(&group).cloned();
     ask(&member, "move", &[("group", Some(&group)), ("node", node.as_deref())], &args.request.message)?;
     let Some(before) = before.filter(|_| !args.wait.no_wait) else {
-        return end(&mut member, &args.request.output, &format!("{group}: move requested; not waiting for it"));
+        return end(
+            &mut member,
+            &args.request.output,
+            &format!("{group}: move requested; not waiting for it"),
+        );
     };
     let mut progress = Progress::new(args.request.output.json);
     // What was written is seen a moment later; a wish that was seen and is gone was met, or could not be.
@@ -195,7 +199,11 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
     let moved: Vec<String> = member.sheet.node(&node).map(|node| node.groups.clone()).unwrap_or_default();
     ask(&member, "drain", &[("node", Some(&node))], &args.request.message)?;
     if args.wait.no_wait {
-        return end(&mut member, &args.request.output, &format!("{node}: drain requested; not waiting for it"));
+        return end(
+            &mut member,
+            &args.request.output,
+            &format!("{node}: drain requested; not waiting for it"),
+        );
     }
     let mut progresses: BTreeMap<String, Progress> = BTreeMap::new();
     let quiet = args.request.output.json;
@@ -299,7 +307,11 @@ pub fn confirm(args: &ConfirmArgs) -> Result<Code, Failure> {
     let mut member = Member::find(&args.output.target)?;
     let Some(node) = &args.node else {
         ask(&member, "restored", &[], &None)?;
-        return end(&mut member, &args.output, "the current contents of etcd are accepted: all nodes rejoin automatically");
+        return end(
+            &mut member,
+            &args.output,
+            "the current contents of etcd are accepted: all nodes rejoin automatically",
+        );
     };
     let node = member.node(node)?;
     ask(&member, "confirm", &[("node", Some(&node))], &None)?;
@@ -356,9 +368,9 @@ pub fn wait<T>(
 }
 
 fn late(what: &str, verb: &str, within: Duration) -> Result<Code, Failure> {
-    let message =
-        format!("timed out waiting for the {verb} of {what} after {}", about(within));
-    Err(Failure::new(Code::TryAgain, message).hint("the operation continues; check its progress with `woodward cluster status`"))
+    let message = format!("timed out waiting for the {verb} of {what} after {}", about(within));
+    Err(Failure::new(Code::TryAgain, message)
+        .hint("the operation continues; check its progress with `woodward cluster status`"))
 }
 
 /// The last line, or all that is known.

@@ -20,27 +20,27 @@ use crate::report::{self, Code, Failure};
 /// The file of a history directory that is written to.
 const HISTORY: &str = "history.jsonl";
 
-/// Proves from the records of the nodes that no group ran twice
+/// Check the nodes' event logs for a group that ran twice
 ///
-/// Each FILE is a record of one node: a history directory, or what
-/// `woodward events --since 30d --json` printed there. Several of one node
-/// count as one. Without any, those of this host. Exit 0: proved; 1: two ran at
-/// once; 2: not all is proved.
+/// Each FILE is the event log of one node: a history directory, or the output of
+/// `woodward events --since 30d --json`. Several logs of the same node are merged.
+/// By default, the logs of this host are read. The exit status is 0 if everything
+/// is proved, 1 if a group ran twice, and 2 if something is unproved.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Records: history directories, or files of facts
+    /// History directories, or files of events in JSON
     #[arg(value_name = "FILE")]
     files: Vec<PathBuf>,
-    /// Also ask the daemon at this socket [repeatable]
+    /// Also query the daemon at this socket [repeatable]
     #[arg(long = "node", value_name = "SOCKET")]
     sockets: Vec<PathBuf>,
-    /// Only this tree
+    /// Audit only this group
     #[arg(long, value_name = "GROUP")]
     group: Option<String>,
-    /// Clocks of nodes may differ by this
+    /// The largest assumed difference between the nodes' clocks
     #[arg(long, value_name = "TIME", default_value = "100ms", value_parser = quantities::duration)]
     clock_error: Duration,
-    /// All of it as an array
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
@@ -55,7 +55,8 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         found.retain(|audit| audit.group == *group);
     }
     if found.is_empty() {
-        let message = format!("cannot audit: the event logs of {} mention no failover group", nodes.join(", "));
+        let message =
+            format!("cannot audit: the event logs of {} mention no failover group", nodes.join(", "));
         return Err(Failure::new(Code::Failed, message));
     }
     if args.json {
@@ -90,8 +91,7 @@ fn records(args: &Args) -> Result<Vec<Record>, Failure> {
     let records = nodes::records(all);
     match records.is_empty() {
         true => {
-            let hint =
-                "run `woodward events --since 30d --json > FILE` on each node, then `woodward cluster audit FILE...`";
+            let hint = "run `woodward events --since 30d --json > FILE` on each node, then `woodward cluster audit FILE...`";
             let message = "cannot audit: none of these event logs contains cluster events";
             Err(Failure::new(Code::Failed, message).hint(hint))
         }
@@ -177,7 +177,9 @@ fn page(audit: &Audit, error: u64, zone: fn(u64) -> i32) -> String {
     let gaps = audit.proofs.iter().filter(|proof| proof.by == "clocks").map(|proof| proof.gap);
     if let Some(least) = gaps.min() {
         let n = count("clocks");
-        how.push(format!("{n} proved by clocks: at least {least} ms apart, with a clock error of up to {error} ms"));
+        how.push(format!(
+            "{n} proved by clocks: at least {least} ms apart, with a clock error of up to {error} ms"
+        ));
     }
     how.iter().for_each(|text| say(text, 4));
     audit.overlaps.iter().for_each(|text| say(&format!("OVERLAP: {text}"), 4));

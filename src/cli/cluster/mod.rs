@@ -24,7 +24,7 @@ use crate::diagnostic::durations::lasted;
 use crate::pacemaker;
 use crate::report::{self, Code, Failure};
 
-/// Says which node runs which tree, and moves trees
+/// Inspect and control a failover cluster
 #[derive(clap::Args)]
 pub struct Args {
     #[command(subcommand)]
@@ -107,10 +107,10 @@ impl Member {
             (Some((endpoint, sheet)), true) => {
                 Ok(Member { of: Engine::Woodward { client: Box::new(client), endpoint }, sheet })
             }
-            (Some(_), false) => {
-                Err(Failure::usage("cannot choose a cluster: several daemons on this host are cluster members")
-                    .hint("--socket PATH, or WOODWARD_SOCKET"))
-            }
+            (Some(_), false) => Err(Failure::usage(
+                "cannot choose a cluster: several daemons on this host are cluster members",
+            )
+            .hint("--socket PATH, or WOODWARD_SOCKET")),
             (None, _) => {
                 Err(without
                     .map_or_else(|| Failure::new(Code::NoDaemon, "cannot reach a daemon"), Failure::from))
@@ -187,13 +187,15 @@ impl Member {
 
 /// What a daemon has refused. One that runs since before this program was installed may not know the word at all.
 fn refusal(problem: Problem) -> Failure {
-    let is_new = ["unknown cluster command", "unknown `"].iter().any(|said| problem.error.contains(said));
+    let is_new = ["unknown cluster command", "no such verb of a cluster", "unknown `"]
+        .iter()
+        .any(|said| problem.error.contains(said));
     let failure = Failure::from(problem);
     if !is_new {
         return failure;
     }
     let message = "cannot run this command: the running daemon is older than this program".to_owned();
-    Failure { message, ..failure }.hint("woodward upgrade")
+    Failure { message, ..failure }.hint("run `woodward upgrade`")
 }
 
 /// Groups of the cluster of a daemon that run elsewhere or nowhere, a line each.
@@ -252,6 +254,7 @@ mod tests {
     fn a_daemon_of_the_first_release_that_does_not_know_a_word_is_to_be_upgraded() {
         let said = [
             ("cannot remove: no such verb of a cluster", true),
+            ("cannot remove: unknown cluster command", true),
             ("cannot answer: unknown `lasts=` in the query", true),
             ("cannot remove gas01: gas01 is alive: stop woodward there first", false),
         ];
@@ -259,7 +262,7 @@ mod tests {
             let failure = refusal(Problem::new(64, error));
             assert_eq!(failure.message.contains("older than this program"), is_old, "{error}");
             assert_eq!(
-                (failure.hint.as_deref() == Some("woodward upgrade"), failure.code),
+                (failure.hint.as_deref() == Some("run `woodward upgrade`"), failure.code),
                 (is_old, Code::Usage)
             );
         }
@@ -268,8 +271,12 @@ mod tests {
     #[test]
     fn where_a_group_is_that_is_not_here() {
         let lines: Vec<String> = night().groups.iter().map(|part| where_it_is(part, NOW)).collect();
-        assert_eq!(lines[0], "acs: on gas02 for 4m: its node was dead: no beat for 3s");
+        assert_eq!(lines[0], "acs: on gas02 for 4m: its node was dead: no heartbeat for 3s");
         assert_eq!(lines[1], "grid: starting on gas03: moved by ana: \"disk of gas02\"");
-        assert!(lines[2].starts_with("integral: on no node for 10m: no node is able: gas01"), "{}", lines[2]);
+        assert!(
+            lines[2].starts_with("integral: on no node for 10m: no node is able to run it: gas01"),
+            "{}",
+            lines[2]
+        );
     }
 }

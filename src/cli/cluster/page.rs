@@ -10,13 +10,13 @@ use crate::record::condition::Condition;
 use crate::report::{self, Code, Failure};
 use crate::store::etcd::{is_full, is_locked};
 
-/// Shows nodes and groups: who is alive, who has what and why
+/// Show the nodes, the etcd members and where each group runs
 #[derive(clap::Args)]
 pub struct Args {
-    /// Again every second, until Ctrl-C
+    /// Refresh every second until Ctrl-C
     #[arg(long, conflicts_with = "json")]
     watch: bool,
-    /// The same as an object
+    /// Print JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -51,7 +51,7 @@ pub fn page(report: &ClusterReport, style: Style) -> String {
         let gap = THIRD.saturating_sub(width(&left) + width(third));
         style.paint(Colour::Dim, format!("{left}{}{third}   {last}", blanks(gap)).trim_end()) + "\n"
     };
-    out.push_str(&heading("node", "", "last heartbeat", "has"));
+    out.push_str(&heading("node", "", "last heartbeat", "groups"));
     for node in &sheet.nodes {
         out.push_str(&node_line(sheet, node, style));
     }
@@ -81,9 +81,7 @@ fn head(report: &ClusterReport, style: Style) -> String {
     let dead = sheet.nodes.iter().any(|node| matches!(node.state, Seen::Silent | Seen::Fenced));
     let (word, colour) = match () {
         () if sheet.engine.is_some() && sheet.term.is_none() => ("no quorum", Colour::BoldRed),
-        () if sheet.term.is_none() => {
-            (trouble(sheet).unwrap_or("this node has no lease"), Colour::BoldRed)
-        }
+        () if sheet.term.is_none() => (trouble(sheet).unwrap_or("this node has no lease"), Colour::BoldRed),
         () if sheet.pause.is_some() => ("paused", Colour::Cyan),
         () if sheet.maintenance.is_some() => ("maintenance", Colour::Cyan),
         () if up < all || sheet.groups.iter().any(is_unwell) => ("degraded", Colour::Yellow),
@@ -217,7 +215,7 @@ fn node_line(sheet: &Sheet, node: &Node, style: Style) -> String {
     };
     let mut has = vec![node.groups.join(", ")];
     if node.groups.is_empty() {
-        has = vec!["nothing".to_owned()];
+        has = vec!["none".to_owned()];
     }
     has.extend(drained);
     row(style.paint(colour, mark), [&node.name, &state, &beat, &has.join("; ")])
@@ -230,7 +228,7 @@ fn member_line(member: &sheet::Member, style: Style) -> String {
     };
     let says = match (&member.fault, member.leads) {
         (Some(fault), _) => format!(": {fault}"),
-        (None, true) => ", leads".to_owned(),
+        (None, true) => ", leader".to_owned(),
         (None, false) => String::new(),
     };
     let lines = wrap(&format!("{}{says}", member.member), WIDTH - 2);
@@ -308,7 +306,9 @@ pub fn not_at_work(sheet: &Sheet, part: &Part) -> Option<String> {
     match node.state {
         _ if name == sheet.node && sheet.term.is_none() => Some(format!("{name} has no lease")),
         Seen::Silent if sheet.term.is_none() => Some(format!("no heartbeat from {name} is visible here")),
-        Seen::Silent if sheet.pause.is_some() => Some(format!("{name} is silent and may still be running it")),
+        Seen::Silent if sheet.pause.is_some() => {
+            Some(format!("{name} is silent and may still be running it"))
+        }
         Seen::Silent | Seen::Fenced => Some("its node is dead".to_owned()),
         Seen::Alive | Seen::Absent => None,
     }

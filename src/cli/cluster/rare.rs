@@ -16,37 +16,37 @@ use crate::report::{self, Code, Failure};
 /// So soon every node that can has seen a pause.
 const PROPAGATION_TIME: Duration = Duration::from_secs(5);
 
-/// Lets services run on without etcd, and nothing be taken over
+/// Keep groups running without etcd, and suspend takeovers
 #[derive(clap::Args)]
 pub struct PauseArgs {
-    /// on, or off before its time
+    /// Begin the pause, or end it early
     #[arg(value_parser = ["on", "off"], default_value = "on")]
     on: String,
-    /// It ends by itself after so long, a day at most
+    /// End the pause automatically after this time (at most one day)
     #[arg(long = "for", value_name = "TIME", default_value = "1h", value_parser = quantities::duration)]
     lasts: Duration,
     #[command(flatten)]
     request: RequestArgs,
 }
 
-/// Forgets a node that is gone for good
+/// Remove a retired node from the cluster state
 #[derive(clap::Args)]
 pub struct RemoveArgs {
-    /// Which node
+    /// The name of the node
     node: String,
     #[command(flatten)]
     output: OutputArgs,
 }
 
-/// Tries whether a node could be fenced from here; nothing is switched
+/// Test a node's fence agents without switching its power
 #[derive(clap::Args)]
 pub struct FenceArgs {
-    /// Only ask its fence agents whether it has power
+    /// Only query the power status
     #[arg(long, required = true)]
     test: bool,
-    /// Which node
+    /// The name of the node
     node: String,
-    /// The same as an array
+    /// Print JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -163,10 +163,10 @@ mod tests {
         let all = [left, right, spare];
         assert!(would_do(&all));
         insta::assert_snapshot!(page(&all, Style::plain(true)), @r"
-        fence_left (level 1) answers: it has power
-        fence_right (level 1) would not do: action=status: exit 1: no route
-        fence_kdump (level 2) answers: it has power
-        gas01 could be fenced
+        fence_left (level 1) works: the power is on
+        fence_right (level 1) failed: action=status: exit 1: no route
+        fence_kdump (level 2) works: the power is on
+        gas01 can be fenced
         ");
     }
 }

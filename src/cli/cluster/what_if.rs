@@ -9,7 +9,7 @@ use crate::control::cluster::sheet::{Foretold, Sheet};
 use crate::diagnostic::durations::tenths;
 use crate::report::{self, Code, Failure};
 
-/// Says what would become of the groups of nodes that die
+/// Preview where groups would move if nodes failed
 #[derive(clap::Args)]
 pub struct Args {
     #[command(subcommand)]
@@ -18,12 +18,12 @@ pub struct Args {
 
 #[derive(clap::Subcommand)]
 enum What {
-    /// These nodes lose their power at the same moment
+    /// Preview a simultaneous power failure of these nodes
     Kill {
-        /// Which nodes
+        /// The names of the nodes
         #[arg(required = true)]
         nodes: Vec<String>,
-        /// The same as an array
+        /// Print JSON
         #[arg(long)]
         json: bool,
         #[command(flatten)]
@@ -62,9 +62,10 @@ pub fn page(sheet: &Sheet, dead: &[String], foretold: &[Foretold], style: Style)
         let front = format!("{:<name$}  {}", one.group, one.from);
         let (place, text) = match (&one.to, &one.why) {
             (Some(node), _) => (format!("to {node:<to$}"), up(sheet, one)),
-            (None, why) => {
-                ("stays down".to_owned(), why.clone().unwrap_or_else(|| "no node is able to run it".to_owned()))
-            }
+            (None, why) => (
+                "stays down".to_owned(),
+                why.clone().unwrap_or_else(|| "no node is able to run it".to_owned()),
+            ),
         };
         let front = format!("{front}  {place}  ");
         let room = WIDTH.saturating_sub(width(&front)).max(24);
@@ -130,7 +131,7 @@ mod tests {
             one(
                 "db",
                 None,
-                Some("gas01: does not beat; gas03: drained by ana (new memory)"),
+                Some("gas01: sends no heartbeats; gas03: drained by ana (new memory)"),
                 0,
                 None,
                 Some(90),
@@ -139,16 +140,16 @@ mod tests {
         let text = page(&night(), &["gas02".to_owned()], &foretold, Style::plain(true));
         assert!(text.lines().all(|line| width(line) <= WIDTH), "{text}");
         insta::assert_snapshot!(text, @r#"
-        if gas02 dies now, as gas02 sees it; nothing is done
+        if gas02 dies now, as seen from gas02 (preview only)
 
-        acs             gas02  to gas03  up after 4.2s: wait 3.0s, its last start 1.2s
-        naming-service  gas02  to gas01  3.0s and its start, which was never measured;
-                                         number 2 of those that start there
-        mail            gas02  to gas01  3.0s, fencing, and its last start 0.8s
-        db              gas02  stays down  gas01: does not beat; gas03: drained by ana
-                                           (new memory)
+        acs             gas02  to gas03  up after 4.2s: 3.0s wait + 1.2s start
+        naming-service  gas02  to gas01  up after 3.0s + its start time (not measured
+                                         yet); number 2 in the start order there
+        mail            gas02  to gas01  up after 3.0s + fencing + 0.8s start
+        db              gas02  stays down  gas01: sends no heartbeats; gas03: drained by
+                                           ana (new memory)
 
-        not concerned: grid (gas03), integral (on no node)
+        not affected: grid (gas03), integral (on no node)
         "#);
     }
 }

@@ -13,12 +13,12 @@ use crate::record::kinds::FactKind;
 use crate::record::steady::steady;
 use crate::report::{self, Code, Failure};
 
-/// Explains why a group is where it is, and not elsewhere
+/// Explain why a group runs on its current node
 #[derive(clap::Args)]
 pub struct Args {
-    /// Which tree
+    /// The failover group
     group: String,
-    /// The same as an object
+    /// Print JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -143,7 +143,14 @@ pub fn page(
     let mut others: Vec<&str> = others.into_iter().flatten().filter(|node| *node != sheet.node).collect();
     others.dedup();
     if !known && !others.is_empty() {
-        say("", &format!("{} has not recorded this move: run this command on {}", sheet.node, others.join(" or ")));
+        say(
+            "",
+            &format!(
+                "{} has not recorded this move: run this command on {}",
+                sheet.node,
+                others.join(" or ")
+            ),
+        );
     }
     let first = facts.first().map_or(0, |fact| fact.at);
     for (n, fact) in facts.iter().enumerate() {
@@ -198,7 +205,10 @@ fn now(sheet: &Sheet, part: &Part) -> String {
         let term = node.term.map(|term| format!("term {term} of {}", node.name)).unwrap_or_default();
         match (node.name == sheet.node, sheet.term, node.silent) {
             (true, Some(own), _) => {
-                parts.push(format!("the lease ({term}) has {} left unless a heartbeat renews it", tenths(own.left)));
+                parts.push(format!(
+                    "the lease ({term}) has {} left unless a heartbeat renews it",
+                    tenths(own.left)
+                ));
             }
             (true, None, _) => parts.push(format!("{} has no lease", node.name)),
             (false, _, Some(silent)) => {

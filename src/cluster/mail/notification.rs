@@ -15,7 +15,7 @@ pub(super) fn of(fact: &Fact, me: &Name, cluster: &str, at: u64) -> Option<Notif
     let (what, rows, repeats) = match fact {
         // Told by whoever decided it and by the new owner: the new owner writes, or, if there is none, who decided.
         Fact::Given { group, from, to: Some(to), why, .. } if to == me && from.as_ref() != Some(to) => {
-            let from_where = from.as_deref().unwrap_or("nobody");
+            let from_where = from.as_deref().unwrap_or("no node");
             let what = format!("{group} moves from {from_where} to {to}");
             let rows = vec![
                 ("From", from_where.to_owned()),
@@ -27,8 +27,8 @@ pub(super) fn of(fact: &Fact, me: &Name, cluster: &str, at: u64) -> Option<Notif
         }
         Fact::Given { group, from, to: None, why, .. } => {
             let rows = vec![
-                ("From", from.as_deref().unwrap_or("nobody").to_owned()),
-                ("To", "nobody".to_owned()),
+                ("From", from.as_deref().unwrap_or("no node").to_owned()),
+                ("To", "no node".to_owned()),
                 ("Why", messages::why(why)),
                 ("Do", format!("run `woodward cluster why {group}` to see why each node cannot run it")),
             ];
@@ -50,7 +50,7 @@ pub(super) fn of(fact: &Fact, me: &Name, cluster: &str, at: u64) -> Option<Notif
             format!("{me} cannot reach etcd"),
             "check etcd (etcdctl endpoint status) and the network between etcd and this node. When the lease expires, this node's groups are killed and move to nodes that can reach etcd",
         ),
-        Fact::StoreBack => plain(format!("{me} can reach etcd again"), "nothing"),
+        Fact::StoreBack => plain(format!("{me} can reach etcd again"), "no action is needed"),
         Fact::StoreOlder { .. } => plain(
             format!("{me} found that etcd has lost data"),
             "if etcd was restored or moved on purpose, run `woodward cluster confirm --etcd` on one node; otherwise investigate etcd",
@@ -106,11 +106,9 @@ fn after_move(group: &str, from: Option<&str>, why: &Why) -> String {
         }
         Why::Dead { .. } => format!("find out what happened to {from}; {group} needs no action"),
         Why::GaveUp(_) | Why::Late | Why::Rollback(_) => {
-            format!(
-                "run `woodward why {group}` on {from} to find the cause; that node is tried again later"
-            )
+            format!("run `woodward why {group}` on {from} to find the cause; that node is tried again later")
         }
-        _ => "nothing".to_owned(),
+        _ => "no action is needed".to_owned(),
     }
 }
 
@@ -139,7 +137,7 @@ mod tests {
         for row in [
             "From: h1\n",
             "To:   h2\n",
-            "Why:  its node was dead: no beat for 3s",
+            "Why:  its node was dead: no heartbeat for 3s",
             "Do:   make sure that h1 is off",
         ] {
             assert!(body.contains(row), "{row}:\n{body}");

@@ -142,7 +142,8 @@ pub(super) async fn ask<H: DaemonApi>(
             Err(problem.hint("woodward cluster status"))
         }
         Err(_) => {
-            let error = format!("cannot {verb} {what} yet: etcd does not respond; the request may still take effect");
+            let error =
+                format!("cannot {verb} {what} yet: etcd does not respond; the request may still take effect");
             Err(Problem::new(75, error).hint("woodward cluster status"))
         }
     }

@@ -92,10 +92,16 @@ impl Cluster {
             return Earning::Waits(format!("no heartbeat from {to} has been seen"), None);
         };
         if steady > now {
-            return Earning::Waits(format!("{to} has not sent heartbeats for long enough (`steady`)"), Some(steady));
+            return Earning::Waits(
+                format!("{to} has not sent heartbeats for long enough (`steady`)"),
+                Some(steady),
+            );
         }
         if quiet + earned.quiet > now {
-            return Earning::Waits("the group has not run without restarts for long enough (`quiet`)".into(), Some(quiet + earned.quiet));
+            return Earning::Waits(
+                "the group has not run without restarts for long enough (`quiet`)".into(),
+                Some(quiet + earned.quiet),
+            );
         }
         if let Some(flap) = self.parts[i].flapped.map(|at| at + earned.flap).filter(|flap| *flap > now) {
             return Earning::Waits("the last failback was too recent (`flap`)".into(), Some(flap));

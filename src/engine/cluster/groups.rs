@@ -300,7 +300,8 @@ impl Cluster {
                 self.dirty = true;
             } else {
                 let group = self.config.groups[i].name.clone();
-                return self.end_term(format!("the owner of {group} was changed from outside this node"), effects);
+                return self
+                    .end_term(format!("the owner of {group} was changed from outside this node"), effects);
             }
         }
     }

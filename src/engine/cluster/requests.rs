@@ -158,10 +158,14 @@ impl Cluster {
             let presence = self.presence(owner);
             if !matches!(presence, Presence::Alive | Presence::Doubtful) {
                 let away = Obstacle::Away(presence);
-                return Err(format!("{owner}, which has {group}, {away}: the group would stay down during the pause"));
+                return Err(format!(
+                    "{owner}, which has {group}, {away}: the group would stay down during the pause"
+                ));
             }
             if *owner != self.config.me && self.is_quiet(owner) {
-                return Err(format!("{owner}, which has {group}, is silent: the group may or may not be running there"));
+                return Err(format!(
+                    "{owner}, which has {group}, is silent: the group may or may not be running there"
+                ));
             }
         }
         Ok(put(Key::Maintenance, Value::Pause(Pause { order, lasts })))
@@ -233,12 +237,12 @@ impl Cluster {
     /// work by what it said before has ended.
     fn raise(&mut self, id: ReqId, effects: &mut Vec<Effect>) {
         let refused = match self.older {
-            None => {
-                Some("etcd has not lost data: there is nothing to confirm".into())
-            }
+            None => Some("etcd has not lost data: there is nothing to confirm".into()),
             Some(_) if self.others > self.now => {
                 let left = self.others.since(self.now).as_secs() + 1;
-                Some(format!("another node's lease may last {left} s more, according to the earlier contents of etcd"))
+                Some(format!(
+                    "another node's lease may last {left} s more, according to the earlier contents of etcd"
+                ))
             }
             Some(_) => None,
         };

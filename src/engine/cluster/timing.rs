@@ -50,7 +50,7 @@ impl Timing {
             return Err("hold must be at least three times beat");
         }
         if self.hold + KILL >= self.wait - self.wait / DRIFT {
-            return Err("wait must be at least 5 % and 120 ms longer than hold");
+            return Err("hold plus 120 ms must be less than 95 % of wait");
         }
         Ok(())
     }

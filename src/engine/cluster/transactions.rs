@@ -132,7 +132,9 @@ impl Cluster {
                         return self.unseen.push((revision, id));
                     }
                     Answer::Refused => Err("the cluster state changed in the meantime".into()),
-                    Answer::Unknown => Err("etcd did not respond: the request may or may not have taken effect".into()),
+                    Answer::Unknown => {
+                        Err("etcd did not respond: the request may or may not have taken effect".into())
+                    }
                 };
                 self.removing.retain(|(of, _)| *of != id);
                 effects.push(Effect::Reply { id, result });

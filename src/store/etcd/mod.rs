@@ -174,9 +174,7 @@ impl Common {
     fn check(&self, header: &Header) -> Result<(), String> {
         self.raft.fetch_max(header.raft_term, Ordering::Relaxed);
         match self.cluster() {
-            _ if header.cluster_id == 0 => {
-                Err("invalid response: no cluster ID".to_owned())
-            }
+            _ if header.cluster_id == 0 => Err("invalid response: no cluster ID".to_owned()),
             Some(cluster) if cluster != header.cluster_id => {
                 Err(format!("it belongs to another etcd cluster ({:x}, not {cluster:x})", header.cluster_id))
             }
@@ -340,14 +338,17 @@ impl Shared {
         Err(match faults.into_iter().next() {
             _ if clusters.len() > 1 => StoreError::Refused {
                 member: "all its members".to_owned(),
-                why: "they belong to different etcd clusters, and no cluster has a majority of them".to_owned(),
+                why: "they belong to different etcd clusters, and no cluster has a majority of them"
+                    .to_owned(),
             },
             Some(StoreError::Away { member, why }) if !answers.is_empty() => StoreError::Away {
                 member,
                 why: format!("{why}; more than half of {of} {members} must respond at startup"),
             },
             Some(error) => error,
-            None => StoreError::Away { member: "any member".to_owned(), why: "no member responds".to_owned() },
+            None => {
+                StoreError::Away { member: "any member".to_owned(), why: "no member responds".to_owned() }
+            }
         })
     }
 

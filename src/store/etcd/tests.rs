@@ -318,7 +318,7 @@ async fn a_name_that_nobody_knows_is_said_and_waited_for() {
     match timeout(crate::wait::timeout(), store.read()).await.expect("it is known in time") {
         Err(StoreError::Away { member, why }) => {
             assert_eq!(member, "http://nowhere.invalid");
-            assert!(why.starts_with("cannot find nowhere.invalid: "), "{why}");
+            assert!(why.starts_with("cannot resolve nowhere.invalid: "), "{why}");
         }
         other => panic!("{other:?}"),
     }

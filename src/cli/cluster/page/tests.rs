@@ -17,29 +17,30 @@ fn at_three_in_the_morning() {
     fits(&page);
     insta::assert_snapshot!(page, @r#"
     cluster woodward on gas02: degraded, 1 of 3 groups up
-    right to run here: 2.3s more, without a further beat (term 9)
+    lease: 2.3s left unless a heartbeat renews it (term 9)
 
-    node                                last beat   has
-    ! gas01           silent               4m ago   nothing
+    node                           last heartbeat   groups
+    ! gas01           silent               4m ago   none
     ● gas02                                  here   acs
     - gas03                              0.1s ago   grid; drained by ana: "new
                                                     memory"
     etcd
     ! http://10.0.0.1:2379: cannot connect: no route to host
-    ● http://10.0.0.2:2379, leads
+    ● http://10.0.0.2:2379, leader
     ● http://10.0.0.3:2379
     group             node                    for   why
-    ● acs             gas02                    4m   its node was dead: no beat for
-                                                    3s
+    ● acs             gas02                    4m   its node was dead: no heartbeat
+                                                    for 3s
     ~ grid            gas03                    2s   starting; moved by ana: "disk of
                                                     gas02"
-    ! integral        -                       10m   no node is able: gas01: does not
-                                                    beat; gas03: gave up there:
-                                                    broker: exit 1, 6 times in 10m
+    ! integral        -                       10m   no node is able to run it:
+                                                    gas01: sends no heartbeats;
+                                                    gas03: gave up there: broker:
+                                                    exit 1, 6 times in 10m
         avoids gas03 for 7m more: broker: exit 1, 6 times in 10m
 
     why: woodward cluster why grid
-    if it dies: woodward cluster what-if kill gas02
+    preview a failure: woodward cluster what-if kill gas02
     "#);
 }
 
@@ -54,20 +55,20 @@ fn a_quiet_day() {
     fits(&page);
     insta::assert_snapshot!(page, @r#"
     cluster woodward on gas02: running, 1 of 1 group up
-    right to run here: 2.3s more, without a further beat (term 9)
+    lease: 2.3s left unless a heartbeat renews it (term 9)
 
-    node                                last beat   has
+    node                           last heartbeat   groups
     * gas01                              0.2s ago   acs
-    * gas02                                  here   nothing
+    * gas02                                  here   none
     etcd
     * http://10.0.0.1:2379
-    * http://10.0.0.2:2379, leads
+    * http://10.0.0.2:2379, leader
     * http://10.0.0.3:2379
     group             node                    for   why
     * acs             gas01                 3d 4h   it had no owner
 
     why: woodward cluster why acs
-    if it dies: woodward cluster what-if kill gas01
+    preview a failure: woodward cluster what-if kill gas01
     "#);
 }
 
@@ -91,26 +92,26 @@ fn wishes_probes_and_maintenance() {
     let page = page(&sheet, Style::plain(true));
     fits(&page);
     insta::assert_snapshot!(page, @r#"
-    cluster woodward on gas02: this node may run nothing, 0 of 2 groups up
-    maintenance by ben: nothing is started, moved or taken over by itself
-    right to run here: none; it joins as soon as the store answers
+    cluster woodward on gas02: this node has no lease, 0 of 2 groups up
+    maintenance by ben: automatic starts, moves and takeovers are suspended
+    lease: none; this node joins as soon as etcd responds
 
-    node                                last beat   has
-    ! gas01           silent               4m ago   nothing
+    node                           last heartbeat   groups
+    ! gas01           silent               4m ago   none
     ● gas02                                  here   acs
     - gas03                              0.1s ago   grid; drained by ana: "new
                                                     memory"
     group             node                    for   why
-    ! acs             gas02                    4s   gas02 may run nothing; it gave
-                                                    up: web: exit 1; wanted on
-                                                    another node by ana: "try";
-                                                    gas01 could not run it: exit 1:
-                                                    no mirror
+    ! acs             gas02                    4s   gas02 has no lease; it gave up:
+                                                    web: exit 1; move to another
+                                                    node requested by ana: "try";
+                                                    gas01 cannot run it: exit 1: no
+                                                    mirror
     ~ a-group-with-a-very-long-name a-node-with-one-too.example.org 0s
                                                     x
 
     why: woodward cluster why acs
-    if it dies: woodward cluster what-if kill gas02
+    preview a failure: woodward cluster what-if kill gas02
     "#);
 }
 
@@ -119,15 +120,15 @@ fn an_etcd_that_refuses_a_login_is_no_lack_of_quorum() {
     let mut sheet = night();
     (sheet.term, sheet.absence) = (None, Some(Away::NoStore));
     for fault in [
-        "cannot log in as woodward: etcd says: authentication failed, invalid user ID or password",
-        "etcd says: permission denied (its user needs read and write below /woodward/)",
-        "etcd says: user name is empty",
+        "cannot log in as woodward: etcd reports: authentication failed, invalid user ID or password",
+        "etcd reports: permission denied (its user needs read and write below /woodward/)",
+        "etcd reports: user name is empty",
     ] {
         sheet.store.iter_mut().for_each(|member| member.fault = Some(fault.to_owned()));
         let page = page(&sheet, Style::plain(true));
         fits(&page);
         assert!(page.starts_with("cluster woodward on gas02: etcd refuses this node, "), "{page}");
-        assert!(page.contains("it joins as soon as etcd lets it in"), "{page}");
+        assert!(page.contains("this node joins as soon as etcd accepts its login"), "{page}");
     }
 }
 
@@ -135,7 +136,8 @@ fn an_etcd_that_refuses_a_login_is_no_lack_of_quorum() {
 fn a_tree_that_no_node_has_any_more_is_not_missed() {
     let mut sheet = night();
     sheet.nodes = vec![node("gas02", Seen::Alive, None, &["acs"])];
-    let old = part("old", None, 530, None, 600_000, "no node is able: gas01: is not in the cluster");
+    let old =
+        part("old", None, 530, None, 600_000, "no node is able to run it: gas01: is not in the cluster");
     sheet.groups = vec![old, part("acs", Some("gas02"), 480, Some("active"), 4000, "it had no owner")];
     let all_is_well = page(&sheet, Style::plain(true));
     assert!(all_is_well.starts_with("cluster woodward on gas02: running, 1 of 1 group up"), "{all_is_well}");

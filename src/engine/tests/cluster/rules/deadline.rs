@@ -147,7 +147,7 @@ fn a_store_that_goes_back_ends_the_term_and_is_not_believed() {
 fn a_restored_store_counts_by_one_word_on_one_node() {
     let mut world = World::new("h1 h2", &[group("db", "h1 h2")]);
     world.run(5000);
-    let nothing = "the store is not older than what was seen of it: there is nothing to confirm";
+    let nothing = "etcd has not lost data: there is nothing to confirm";
     assert_eq!(world.ask("h2", Request::Restored), Err(nothing.into()));
     let (old, before) = (world.register.clone(), world.nodes["h1"].running[&name("db")]);
     world.run(20_000);
@@ -178,7 +178,7 @@ fn what_others_may_still_run_by_the_old_store_keeps_the_restored_one_from_counti
     world.tell("h2", Event::Lost);
     world.run(10_000);
     let why = world.ask("h2", Request::Restored).expect_err("h1 runs on");
-    assert!(why.starts_with("another node may be at work for "), "{why}");
+    assert!(why.starts_with("another node's lease may last "), "{why}");
     assert_eq!(world.runs("db"), Some("h1"));
     world.run(60_000);
     assert_eq!(world.runs("db"), None);

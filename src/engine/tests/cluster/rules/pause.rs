@@ -132,7 +132,7 @@ fn a_pause_is_refused_while_somebody_who_has_a_group_is_not_heard_of() {
     world.node("h1").cut = true;
     world.run(4000);
     let why = world.ask("h2", Request::Pause { lasts: ms(1000), order: order() }).expect_err("h1 is away");
-    assert!(why.starts_with("h1, which has db, does not beat"), "{why}");
+    assert!(why.starts_with("h1, which has db, sends no heartbeats"), "{why}");
     let long = Request::Pause { lasts: ms(90_000_000), order: order() };
     assert!(world.ask("h2", long).is_err(), "longer than a day");
 }

@@ -62,7 +62,7 @@ fn groups_apart_never_share_a_node_and_one_rather_stays_down() {
     assert_eq!((world.runs("a"), world.runs("b")), (None, Some("h2")));
     assert!(matches!(world.owner("a"), (None, Some(Why::Broken(_)))));
     let why = world.view("h2").why_not(&name("a"), &name("h2"));
-    assert_eq!(why, ["b runs there, which it is to be apart from"]);
+    assert_eq!(why, ["runs b, which `apart` keeps it away from"]);
 }
 
 #[test]

@@ -10,7 +10,7 @@ fn what_cannot_be_done_is_refused_with_the_reason() {
     world.run(5000);
     let asks = [
         ("db", Some("h1"), "db is on h1 already"),
-        ("db", Some("h7"), "h7 cannot run db: not in the list of its nodes"),
+        ("db", Some("h7"), "h7 cannot run db: is not listed in `nodes`"),
         ("only", None, "no other node can run only"),
         ("nix", None, "this node does not have the tree of nix"),
     ];
@@ -20,7 +20,7 @@ fn what_cannot_be_done_is_refused_with_the_reason() {
     }
     assert_eq!(world.ask("h2", Request::Start { group: name("db") }), Err("h1 has db already".into()));
     let drain = Request::Drain { node: name("h9"), order: order() };
-    assert_eq!(world.ask("h2", drain), Err("no node is called h9".into()));
+    assert_eq!(world.ask("h2", drain), Err("there is no node named h9".into()));
 }
 
 #[test]
@@ -29,7 +29,7 @@ fn without_a_register_everything_is_refused() {
     world.boot("h1", &[group("db", "h1")]);
     world.node("h1").cut = true;
     let answer = world.ask("h1", Request::Maintain { on: true, order: order() });
-    assert_eq!(answer, Err("the register is not known: the store does not answer".into()));
+    assert_eq!(answer, Err("the cluster state is unknown: etcd does not respond".into()));
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn what_is_foreseen_is_what_happens() {
             assert_eq!(*predicted, Some(3700), "wait and its start");
         }
         if &**group == "only" {
-            let why = "h1: does not beat".to_string();
+            let why = "h1: sends no heartbeats".to_string();
             assert_eq!(*to, Err(why));
         }
     }
@@ -81,7 +81,7 @@ fn a_wish_that_cannot_be_met_any_more_is_forgotten_and_told() {
     world.put(Key::Move(name("db")), Value::Move(wish));
     world.run(1000);
     assert_eq!(
-        world.told(|fact| matches!(fact, Fact::NotMoved { why, .. } if why == "h2: does not beat")),
+        world.told(|fact| matches!(fact, Fact::NotMoved { why, .. } if why == "h2: sends no heartbeats")),
         1
     );
     assert!(world.register.wish(&name("db")).is_none());
@@ -113,7 +113,7 @@ fn a_node_that_is_gone_for_good_is_taken_out_of_the_register() {
     world.run(5000);
     let remove = |node: &str| Request::Remove { node: name(node) };
     assert_eq!(world.ask("h2", remove("h1")), Err("h1 is alive: stop woodward there first".into()));
-    assert_eq!(world.ask("h2", remove("h9")), Err("no node is called h9".into()));
+    assert_eq!(world.ask("h2", remove("h9")), Err("there is no node named h9".into()));
     world.kill("h1");
     world.run(5000);
     world.ask("h3", Request::Drain { node: name("h1"), order: order() }).expect("a word");
