@@ -25,7 +25,7 @@ pub fn read(text: &str, here: &str, now: u64, tokens: &dyn Fn(&str) -> u64) -> O
     let root = document.root_element();
     let find = |name: &str| root.descendants().find(|element| element.has_tag_name(name));
     let quorum = find("current_dc").is_some_and(|dc| is(dc, "with_quorum"));
-    let someone = || Word { by: "a person".to_owned(), text: None };
+    let someone = || Word { by: "an operator".to_owned(), text: None };
     let maintenance = find("cluster_options").filter(|options| is(*options, "maintenance-mode"));
     let trees = trees(root);
     let mut nodes: Vec<Node> =
@@ -134,7 +134,7 @@ fn one_node(node: Element<'_, '_>) -> Node {
         () if is(node, "online") => Seen::Alive,
         () => Seen::Absent,
     };
-    let drained = is(node, "standby").then(|| Word { by: "a person".to_owned(), text: None });
+    let drained = is(node, "standby").then(|| Word { by: "an operator".to_owned(), text: None });
     Node {
         name: node.attribute("name").unwrap_or_default().to_owned(),
         state,

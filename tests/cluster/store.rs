@@ -309,7 +309,7 @@ fn a_store_with_logins_wants_the_right_one_and_one_that_it_has_forgotten_is_rene
     let key = beat_of("h1");
     let store = runtime.block_on(async {
         for (name, password, why) in [
-            ("woodward", "wrong", "cannot log in as woodward: etcd says: "),
+            ("woodward", "wrong", "cannot log in as woodward: etcd reports: "),
             ("stranger", "x", "permission denied"),
         ] {
             let store = open(with(name, password, etcd.urls()));
