@@ -17,7 +17,7 @@ fn paths(json: &[u8]) -> Vec<String> {
 
 #[test]
 fn status_takes_several_paths_and_patterns() {
-    let bed = site();
+    let mut bed = site();
     let selected = |args: &[&str]| paths(bed.ask(&[&["status", "--json"], args].concat()).as_bytes());
     assert_eq!(selected(&["web1", "db"]), ["site/web1", "site/db"]);
     assert_eq!(selected(&["site/web*", "web0"]), ["site/web0", "site/web1"]);
@@ -25,8 +25,9 @@ fn status_takes_several_paths_and_patterns() {
     check(&bed, &["status", "web?"], 0, &["site/web0: up for", "site/web1: up for"]);
     check(&bed, &["status", "db", "cache*"], 64, &["cannot find cache*"]);
     bed.ask(&["shutdown"]);
-    bed.wait("the daemon to exit", |bed| !bed.socket().exists());
-    let stored = bed.client(&["status", "--json", "web*"]);
+    bed.wait_for_the_end();
+    let state = bed.path().join("state").display().to_string();
+    let stored = bed.client(&["status", "--json", "--state", &state, "web*"]);
     assert!(!stored.status.success());
     assert_eq!(paths(&stored.stdout), ["site/web0", "site/web1"]);
 }
