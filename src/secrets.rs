@@ -209,13 +209,13 @@ fn url_password(text: &str, start: usize) -> Option<Range<usize>> {
     })];
     let authority = &url[..until(url, 0, |c| matches!(c, '/' | '?' | '#'))];
     let colon = authority.find(':').filter(|_| !authority.starts_with('['))?;
-    let end = authority.rfind('@').or_else(|| {
+    let end = authority.rfind('@').filter(|at| *at > colon).or_else(|| {
         // People forget to escape `/`, `?` and `#` in a password. A port or a list of hosts would start with a digit.
         let port = authority[colon + 1..].split([',', ';', ':', '\'']).next().unwrap_or_default();
         let is_port = port.starts_with('$') || port.parse::<u16>().is_ok();
-        url.find('@').filter(|_| !is_port)
+        url[colon..].find('@').map(|offset| colon + offset).filter(|_| !is_port)
     })?;
-    (colon < end).then_some(start + colon + 1..start + end)
+    Some(start + colon + 1..start + end)
 }
 
 /// Finds the password of `user:password@tcp(host)/database`. `end` is the position of the `@`.

@@ -146,7 +146,10 @@ fn whatever_takes_several_takes_them_as_a_list_and_as_a_text() {
     let value = |key: &str, written: &str| {
         let file = write(dir.path(), "woodward.toml", &format!("{key} = {written}\n"));
         let loaded = load_from(&Sources { named: Some(file), ..Sources::default() }, &[]);
-        loaded.map(|loaded| origin(&loaded, key).0.to_owned())
+        let loaded = loaded?;
+        // An invalid alert setting is reported without being fatal.
+        let ignored: Vec<String> = loaded.ignored().cloned().collect();
+        if ignored.is_empty() { Ok(origin(&loaded, key).0.to_owned()) } else { Err(Refused(ignored)) }
     };
     for (key, one, other) in [
         ("mail_to", "Ana <a@example.org>", "b@example.org"),
@@ -197,7 +200,7 @@ fn settings_are_read_as_people_save_them() {
     assert_eq!(read(b"# f\xfcr alle\nnode = \"n1\"\n"), Ok("n1".to_owned()));
     let wide: Vec<u8> = "\u{feff}node = \"n2\"\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
     assert_eq!(read(&wide), Ok("n2".to_owned()));
-    let refused = read(b"mail_to = \"j\xfcrgen@example.org\"\n").expect_err("that is somebody else");
+    let refused = read(b"etcd_user = \"j\xfcrgen\"\n").expect_err("that is somebody else");
     assert!(refused.to_string().contains("save the file as UTF-8"), "{refused}");
 }
 
