@@ -36,18 +36,18 @@ const MAX_DYING: Duration = Duration::from_secs(5);
 /// The end that says: the unit runs, but no longer as it was started for the tree.
 const RESTARTED: u8 = 79;
 
-/// Stands for a service of systemd, as a child of a tree
+/// Run a systemd service as a child of a tree
 #[derive(clap::Args)]
 pub struct Args {
-    /// Its name
+    /// Name of the unit
     #[arg(value_name = "UNIT")]
     unit: String,
-    /// Only end what is left of it
+    /// Only stop what is still running of the unit
     #[arg(long)]
     end: bool,
-    /// Ended so long after it was asked to stop
+    /// Kill the unit this long after requesting the stop
     ///
-    /// For a manager that has one time for the stop and for what comes after it.
+    /// Use this with a service manager that has one timeout for both the stop and the cleanup.
     #[arg(long, value_name = "TIME", value_parser = quantities::duration)]
     shutdown: Option<Duration>,
 }
@@ -107,14 +107,14 @@ async fn attend(unit: &str, within: Option<Duration>) -> Result<End, Failure> {
         _ = &mut asked => return stop_within(unit, within).await,
     }
     if let Some(manager) = Manager::find() {
-        manager.tell("READY=1").map_err(|e| failed("tell that it is ready", e))?;
+        manager.tell("READY=1").map_err(|e| failed("report readiness", e))?;
     }
     let ended = async {
         let ended = over(unit).await?;
         if ended == End::Stopped {
             if let Some(manager) = Manager::find() {
                 // It is shown, and nothing depends on it.
-                let _ = manager.tell(&format!("STATUS={unit} was stopped by hand"));
+                let _ = manager.tell(&format!("STATUS={unit} was stopped manually"));
             }
             while State::of(unit)?.value("ActiveState") != "active" {
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -170,11 +170,11 @@ fn fits(unit: &str, state: &State) -> Result<(), Failure> {
     match (state.value("LoadState"), state.value("Restart")) {
         ("loaded", "no") => Ok(()),
         ("loaded", other) => {
-            let hint = "Restart=no there: only one of the two may decide";
-            Err(cannot(&format!("systemd restarts it by itself, Restart={other}")).hint(hint))
+            let hint = "set Restart=no in the unit, so that only woodward restarts it";
+            Err(cannot(&format!("systemd also restarts it (Restart={other})")).hint(hint))
         }
-        ("not-found", _) => Err(cannot("there is no such unit")),
-        (state, _) => Err(cannot(&format!("it is {state}")).hint("systemctl status says more")),
+        ("not-found", _) => Err(cannot("the unit does not exist")),
+        (state, _) => Err(cannot(&format!("it is {state}")).hint("run systemctl status for details")),
     }
 }
 
@@ -225,8 +225,8 @@ impl State {
         let mut command = Command::new("systemctl");
         let out = command.args(scope()).args(["show", "-p", wanted, "--", unit]).output();
         let cannot = |why: String| {
-            let hint = "`unit` in a tree needs a running systemd";
-            Failure::new(Code::TryAgain, format!("cannot ask for {unit}: {why}")).hint(hint)
+            let hint = "`unit` in a tree requires a running systemd";
+            Failure::new(Code::TryAgain, format!("cannot query {unit}: {why}")).hint(hint)
         };
         match out {
             Ok(out) if out.status.success() => Ok(State::parse(&String::from_utf8_lossy(&out.stdout))),
@@ -342,8 +342,8 @@ mod tests {
         check("LoadState=loaded\nRestart=no", None);
         check(
             "LoadState=loaded\nRestart=always",
-            Some("cannot start x.service: systemd restarts it by itself, Restart=always"),
+            Some("cannot start x.service: systemd also restarts it (Restart=always)"),
         );
-        check("LoadState=not-found\nRestart=no", Some("cannot start x.service: there is no such unit"));
+        check("LoadState=not-found\nRestart=no", Some("cannot start x.service: the unit does not exist"));
     }
 }

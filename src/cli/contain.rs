@@ -54,46 +54,47 @@ const LABEL: &str = "woodward";
 /// turns -1 into 0.
 const MAX_PIDS: u32 = if cfg!(target_pointer_width = "64") { 1 << 22 } else { 1 << 15 };
 
-/// Stands for a container, as a child of a tree
+/// Run a container as a child of a tree
 #[derive(clap::Args)]
 pub struct Args {
-    /// Only end what is left of it
+    /// Only stop and remove what is left of the container
     #[arg(long, conflicts_with = "exec")]
     end: bool,
-    /// Run a command in it
+    /// Run a command in the container
     #[arg(long)]
     exec: bool,
-    /// Say nothing if it is not there yet
+    /// Print nothing if the container does not exist yet
     #[arg(long, requires = "exec")]
     early: bool,
-    /// As the engine calls it; by default like the child
+    /// Name of the container [default: derived from the service's path]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// Ended so long after it was asked to stop
+    /// Kill the container this long after requesting the stop
     ///
-    /// For a manager that has one time for the stop and for what comes after it.
+    /// Use this with a service manager that has one timeout for both the stop and the cleanup.
     #[arg(long, value_name = "TIME", value_parser = quantities::duration)]
     shutdown: Option<Duration>,
-    /// What asks it to stop
+    /// Signal that stops the container
     #[arg(long, value_name = "SIGNAL", default_value = "SIGTERM")]
     stop_signal: Signal,
-    /// podman, docker, crun or runc
+    /// Container runtime: podman, docker, crun or runc
     #[arg(value_name = "ENGINE", value_parser = engine)]
     engine: Engine,
-    /// What the engine is told
+    /// Arguments for the container runtime
     #[arg(last = true, value_name = "WORD")]
     words: Vec<String>,
 }
 
 fn engine(name: &str) -> Result<Engine, String> {
-    Engine::of(name).ok_or_else(|| "podman, docker, crun or runc".to_owned())
+    Engine::of(name).ok_or_else(|| "expected podman, docker, crun or runc".to_owned())
 }
 
 /// Does it.
 pub fn run(args: Args) -> ExitCode {
     let path = std::env::var("WOODWARD_PATH").unwrap_or_default();
     let Some(name) = args.name.or_else(|| (!path.is_empty()).then(|| name_of(&path))) else {
-        return Failure::usage("cannot tell which container: no --name, and no WOODWARD_PATH").report();
+        return Failure::usage("cannot identify the container: neither --name nor WOODWARD_PATH is set")
+            .report();
     };
     let container = Container { engine: args.engine, name };
     if args.exec {
@@ -119,7 +120,7 @@ pub fn run(args: Args) -> ExitCode {
                 sidecar::kill_with(own);
                 return ExitCode::SUCCESS;
             }
-            Err(error) => return container.cannot("watch over", &error.to_string()).report(),
+            Err(error) => return container.cannot("monitor", &error.to_string()).report(),
         }
     }
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
@@ -175,7 +176,7 @@ impl Container {
         let failure = Failure::new(Code::Failed, message);
         match self.is_here() {
             true => failure,
-            false => failure.hint("install it, or name another `engine` in `container`"),
+            false => failure.hint("install it, or set another `engine` in `container`"),
         }
     }
 
@@ -191,7 +192,7 @@ impl Container {
         };
         let mut signals = signals(deadline).map_err(|e| failed("wait for signals", e.into()))?;
         nix::sys::prctl::set_child_subreaper(true)
-            .map_err(|e| failed("wait for what the engine starts", e.into()))?;
+            .map_err(|e| failed("wait for the container runtime's processes", e.into()))?;
         let group = sidecar::lend();
         let mut early = VecDeque::new();
         let words = match self.prepare(words, &mut signals, &mut early).await {
@@ -224,15 +225,15 @@ impl Container {
                     match found {
                         None => return Ok(end_with(i32::from(code))),
                         Some(false) => {
-                            let hint = "`name` in `container` gives this one another name";
+                            let hint = "set `name` in `container` to use a different name";
                             return Err(self
-                                .cannot("start", "one of that name runs for somebody else")
+                                .cannot("start", "a running container with that name has another owner")
                                 .hint(hint));
                         }
                         // The engine still has it in its books, after a loss of power say.
                         Some(true) => {
                             say(format_args!(
-                                "removing what an earlier start has left of the container {}",
+                                "removing the container {} left by an earlier start",
                                 self.name
                             ));
                             if !self.engine.is_runtime() {
@@ -245,9 +246,9 @@ impl Container {
             }
         };
         if let Some(manager) = Manager::find().filter(|_| !speaks(&words)) {
-            manager.tell("READY=1").map_err(|e| failed("tell that it is ready", e))?;
+            manager.tell("READY=1").map_err(|e| failed("report readiness", e))?;
         }
-        let ended = Process::open(process).map_err(|e| failed("watch it", e))?;
+        let ended = Process::open(process).map_err(|e| failed("monitor it", e))?;
         let told = self.told(process);
         tokio::pin!(told);
         let mut known = None;
@@ -669,7 +670,7 @@ pub fn missing_images(plan: &Plan) -> Vec<String> {
         };
         if is_missing(asked) {
             let path = &worker.path;
-            said.push(format!("{path}: {name} has no image {image} on this host: it will look for it when the service starts"));
+            said.push(format!("{path}: {name} has no image {image} on this host; it will look for the image when the service starts"));
         }
     }
     said

@@ -36,35 +36,38 @@ use ask::Asking;
 /// with a journal that hangs, systemd would call the stop itself failed.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Readiness and health of a unit of systemd, as a tree has them
+/// Run readiness probes and health checks in a systemd unit
 ///
-/// As ExecStartPost= it returns 0 when the condition holds, and fails when the main
-/// process ($MAINPID) ends or the time is over. As ExecStart=, with -- COMMAND, it
-/// becomes the command, and a small process beside it tells systemd READY=1
-/// (Type=notify, NotifyAccess=all); --log and --fd need this, and --file is exact
-/// only so. With --health-..., a process stays that asks the service and has it
-/// ended by systemd's watchdog when it hangs (NotifyAccess=all).
+/// In ExecStartPost=, it exits 0 when the condition is met, and fails if the main
+/// process ($MAINPID) exits or the timeout expires.
+///
+/// In ExecStart=, with -- COMMAND, it executes the command, and a small helper process
+/// sends READY=1 to systemd (Type=notify, NotifyAccess=all). --log and --fd require
+/// this form, and --file is exact only in this form.
+///
+/// With a --health-... option, a helper process keeps checking the service and has
+/// systemd's watchdog stop it when it is unhealthy (NotifyAccess=all).
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
     condition: Condition,
-    /// Fail when it takes longer, from the start of the main process on
+    /// Fail if the service is not ready this long after its main process started
     #[arg(long, value_name = "TIME", value_parser = quantities::duration)]
     within: Option<Duration>,
-    /// The condition must hold (without one: it must have run) this long
+    /// Require the condition to hold this long (without a condition: the service to run this long)
     #[arg(long, value_name = "TIME", value_parser = quantities::duration)]
     settle: Option<Duration>,
     #[command(flatten)]
     checks: Checks,
-    /// As ExecStopPost= behind --log: wait until the last lines are passed on
+    /// Wait until the last output is forwarded; use in ExecStopPost= together with --log
     #[arg(long, exclusive = true)]
     drain: bool,
-    /// Show the value of this variable to nobody
+    /// Hide the value of this variable in messages
     ///
-    /// Those that are called like a secret never are.
+    /// Variables whose names look like secrets are always hidden.
     #[arg(long, value_name = "NAME")]
     secret: Vec<String>,
-    /// Become this command, and tell systemd when it is ready
+    /// Execute this command and notify systemd when it is ready
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<OsString>,
 }
@@ -72,28 +75,28 @@ pub struct Args {
 #[derive(clap::Args)]
 #[group(multiple = false)]
 struct Kinds {
-    /// Somebody accepts connections there
+    /// Ready when this address accepts connections
     #[arg(long, value_name = "HOST:PORT")]
     tcp: Option<String>,
-    /// Somebody accepts connections at this socket
+    /// Ready when this Unix socket accepts connections
     #[arg(long, value_name = "PATH")]
     unix: Option<PathBuf>,
-    /// A GET answers 2xx or 3xx, or exactly --status
+    /// Ready when a GET returns 2xx or 3xx, or exactly --status
     #[arg(long, value_name = "URL")]
     http: Option<String>,
-    /// A command, closed by `;`, ends with 0
+    /// Ready when this command, terminated by `;`, exits with 0
     #[arg(long, value_name = "COMMAND", num_args = 1.., value_terminator = ";", allow_hyphen_values = true)]
     exec: Option<Vec<String>>,
-    /// A file was written after the start
+    /// Ready when this file is written after the start
     #[arg(long, value_name = "PATH")]
     file: Option<PathBuf>,
-    /// A CORBA object is there
+    /// Ready when this CORBA object exists
     #[arg(long, value_name = "REFERENCE")]
     corbaloc: Option<String>,
-    /// A line of output contains this
+    /// Ready when a line of output contains this text
     #[arg(long, value_name = "TEXT", requires = "command")]
     log: Option<String>,
-    /// A newline comes on this descriptor
+    /// Ready when a newline is written to this file descriptor
     #[arg(long, value_name = "NUMBER", requires = "command")]
     fd: Option<i32>,
 }
@@ -102,10 +105,10 @@ struct Kinds {
 struct Condition {
     #[command(flatten)]
     kinds: Kinds,
-    /// The one HTTP status wanted
+    /// Require this HTTP status
     #[arg(long, value_name = "NUMBER", requires = "http")]
     status: Option<u16>,
-    /// The file contains this
+    /// Require the file to contain this text
     #[arg(long, value_name = "TEXT", requires = "file")]
     contains: Option<String>,
 }
@@ -113,25 +116,25 @@ struct Condition {
 #[derive(clap::Args)]
 #[group(multiple = false, id = "asked")]
 struct Asked {
-    /// Check: somebody accepts connections there
+    /// Check that this address accepts connections
     #[arg(long, value_name = "HOST:PORT")]
     health_tcp: Option<String>,
-    /// Check: somebody accepts connections at this socket
+    /// Check that this Unix socket accepts connections
     #[arg(long, value_name = "PATH")]
     health_unix: Option<PathBuf>,
-    /// Check: a GET answers 2xx or 3xx, or exactly --health-status
+    /// Check that a GET returns 2xx or 3xx, or exactly --health-status
     #[arg(long, value_name = "URL")]
     health_http: Option<String>,
-    /// Check: a command, closed by `;`, ends with 0
+    /// Check that this command, terminated by `;`, exits with 0
     #[arg(long, value_name = "COMMAND", num_args = 1.., value_terminator = ";", allow_hyphen_values = true)]
     health_exec: Option<Vec<String>>,
-    /// Check: a CORBA object is there
+    /// Check that this CORBA object exists
     #[arg(long, value_name = "REFERENCE")]
     health_corbaloc: Option<String>,
-    /// Check: a file was written at most --max-age ago
+    /// Check that this file was written within --max-age
     #[arg(long, value_name = "PATH", requires = "max_age")]
     health_file: Option<PathBuf>,
-    /// Check: from readiness on, it says WATCHDOG=1 this often
+    /// Check that the service sends WATCHDOG=1 this often once it is ready
     #[arg(long, value_name = "TIME", value_parser = quantities::duration)]
     watchdog: Option<Duration>,
 }
@@ -140,22 +143,22 @@ struct Asked {
 struct Checks {
     #[command(flatten)]
     asked: Asked,
-    /// The one HTTP status wanted
+    /// Require this HTTP status in health checks
     #[arg(long, value_name = "NUMBER", requires = "health_http")]
     health_status: Option<u16>,
-    /// For --health-file
+    /// Maximum age of the --health-file
     #[arg(long, value_name = "TIME", value_parser = quantities::duration)]
     max_age: Option<Duration>,
-    /// From one check to the next
+    /// Interval between health checks
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = quantities::duration)]
     every: Duration,
-    /// For one check
+    /// Timeout of one health check
     #[arg(long, value_name = "TIME", default_value = "3s", value_parser = quantities::duration)]
     timeout: Duration,
-    /// So many failures in a row mean that it hangs
+    /// Consecutive failures after which the service is unhealthy
     #[arg(long, value_name = "NUMBER", default_value_t = 3)]
     misses: u32,
-    /// From readiness to the first check
+    /// Delay between readiness and the first health check
     #[arg(long, value_name = "TIME", default_value = "0s", value_parser = quantities::duration)]
     start_after: Duration,
 }
@@ -231,8 +234,10 @@ fn behind(
     secrets: Vec<String>,
 ) -> Result<(), Failure> {
     if probe.is_none() && health.is_none() && settle.is_zero() {
-        let failure = Failure::usage("cannot wait: there is no condition");
-        return Err(failure.hint("--tcp HOST:PORT, --log TEXT -- COMMAND, ...; woodward ready --help"));
+        let failure = Failure::usage("cannot wait: no condition was given");
+        return Err(failure.hint(
+            "give a condition such as --tcp HOST:PORT or --log TEXT -- COMMAND; see woodward ready --help",
+        ));
     }
     let main = ask::main_process().map_err(|why| Failure::new(Code::Failed, why))?;
     let asking = Asking { probe, before: None, within, settle, main, manager: Manager::find(), secrets };
@@ -241,10 +246,10 @@ fn behind(
     };
     if asking.main.is_none() {
         return Err(Failure::usage("cannot watch a service: MAINPID is not set")
-            .hint("checks belong into ExecStartPost= of a service, or in front of -- COMMAND"));
+            .hint("run health checks from a service's ExecStartPost=, or add -- COMMAND"));
     }
     // The verdict comes through a pipe: one byte is "ready", an end without it is not.
-    let (told, tell) = sidecar::pipe().map_err(|error| cannot("make a pipe", &error))?;
+    let (told, tell) = sidecar::pipe().map_err(|error| cannot("create a pipe", &error))?;
     let mut keep = asking.descriptors();
     keep.extend([told.as_raw_fd(), tell.as_raw_fd()]);
     match sidecar::sidecar(&keep).map_err(|error| cannot("fork", &error))? {
@@ -283,10 +288,10 @@ fn around(
         Some(Probe::File { path, .. }) => Some(FileStamp::now(path)),
         _ => None,
     };
-    let main = Process::own().map_err(|error| cannot("look at its own process", &error))?;
+    let main = Process::own().map_err(|error| cannot("inspect its own process", &error))?;
     let manager = Manager::find();
     let asking = Asking { probe, before, within, settle, main: Some(main), manager, secrets };
-    let taps = Taps::of(asking.probe.as_ref()).map_err(|error| cannot("make a pipe", &error))?;
+    let taps = Taps::of(asking.probe.as_ref()).map_err(|error| cannot("create a pipe", &error))?;
     let meeting = taps.pass_on_output(&asking).then(sidecar::meet).flatten();
     let mut keep = asking.descriptors();
     keep.extend(taps.descriptors());

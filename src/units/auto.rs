@@ -79,7 +79,7 @@ fn choose(
             let (path, reason) = match ends_all {
                 true => (
                     plan.tree.id.to_string(),
-                    format!("{reason}; and what is essential below {path} ends the tree"),
+                    format!("{reason}; and an essential service below {path} stops the tree"),
                 ),
                 false => (path, reason),
             };
@@ -179,8 +179,8 @@ fn finish(
         path: path.to_owned(),
         mode: Mode::Native,
         reason: match accepted(path, &rendering) {
-            names if names.is_empty() => "plain units mean the same".to_owned(),
-            names => format!("plain units mean the same but for {names}"),
+            names if names.is_empty() => "plain units behave the same".to_owned(),
+            names => format!("plain units behave the same except for {names}"),
         },
     };
     let mut choices: Vec<Choice> =
@@ -207,7 +207,13 @@ fn accepted(path: &str, rendering: &Rendering) -> String {
 
 fn say(unit: &mut Unit, reason: &str) {
     unit.set(Section::Woodward, "Mode", Mode::Supervised.name(), "", "what `auto` chose");
-    unit.set(Section::Woodward, "Reason", escape::text(reason), "", "why it is not made of plain units");
+    unit.set(
+        Section::Woodward,
+        "Reason",
+        escape::text(reason),
+        "",
+        "the reason why plain units are not used",
+    );
 }
 
 /// The restart type of the supervisor at a path below the root.

@@ -54,12 +54,12 @@ pub(super) fn lines(unit: &mut Unit, plan: &Plan, options: &Options) {
         return;
     }
     if workers.iter().all(|worker| worker.sandbox.no_new_privileges) {
-        let rule = "no service below may gain privileges";
+        let rule = "no service in the subtree may gain privileges";
         set("NoNewPrivileges", "yes", "no_new_privileges", rule);
     }
     let strict = workers.iter().all(|worker| worker.sandbox.strict.is_some());
     if strict {
-        set("SystemCallArchitectures", "native", "harden", "so it is for each service below");
+        set("SystemCallArchitectures", "native", "harden", "every service in the subtree has this setting");
     }
     // What follows takes privileges or mounts, which a manager of a user has not.
     if options.scope == Scope::User {
@@ -74,7 +74,7 @@ pub(super) fn lines(unit: &mut Unit, plan: &Plan, options: &Options) {
             "CapabilityBoundingSet",
             &all,
             "capabilities",
-            "woodward's own, and all that services below may have",
+            "the capabilities of woodward and of all services in the subtree",
         );
     }
     if !strict {
@@ -84,10 +84,10 @@ pub(super) fn lines(unit: &mut Unit, plan: &Plan, options: &Options) {
         workers.iter().flat_map(written).any(|path| above.iter().any(|above| path.starts_with(above)))
     };
     if !writes(&["/usr", "/boot", "/efi", "/etc"]) {
-        set("ProtectSystem", "full", "harden", "no service below has `directories` there");
+        set("ProtectSystem", "full", "harden", "no service in the subtree has `directories` there");
     }
     if !writes(&["/home", "/root", "/run/user"]) {
-        set("ProtectHome", "read-only", "harden", "no service below has `directories` there");
+        set("ProtectHome", "read-only", "harden", "no service in the subtree has `directories` there");
     }
     for key in [
         "ProtectKernelTunables",
@@ -96,10 +96,15 @@ pub(super) fn lines(unit: &mut Unit, plan: &Plan, options: &Options) {
         "ProtectClock",
         "ProtectHostname",
     ] {
-        set(key, "yes", "harden", "so it is for each service below");
+        set(key, "yes", "harden", "every service in the subtree has this setting");
     }
-    set("SystemCallFilter", FORBIDDEN, "harden", "no service below may, and woodward does not");
-    set("SystemCallErrorNumber", "EPERM", "harden", "as it is for each service below");
+    set(
+        "SystemCallFilter",
+        FORBIDDEN,
+        "harden",
+        "neither woodward nor any service in the subtree needs this",
+    );
+    set("SystemCallErrorNumber", "EPERM", "harden", "every service in the subtree has this setting");
 }
 
 /// What is written for a service: in its own directories by itself, its log file and its sockets by woodward.

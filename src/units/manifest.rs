@@ -168,7 +168,7 @@ impl Sought {
 /// The text of a unit, with what makes it ours.
 fn marked(tree: &str, options: &Options, unit: &Unit) -> String {
     let mut unit = unit.clone();
-    let rule = "says whose this file is";
+    let rule = "identifies the tree that owns this file";
     unit.set(Section::Woodward, "Tree", tree, "id", rule);
     let path = unit.path.clone();
     unit.set(Section::Woodward, "Path", path, "id", rule);

@@ -101,7 +101,7 @@ pub struct Rendering {
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum Error {
     /// Nothing that could be written would do what this child asks for.
-    #[error("cannot make a unit of {path}: {text}")]
+    #[error("cannot generate a unit for {path}: {text}")]
     Impossible {
         /// Path of the child.
         path: String,

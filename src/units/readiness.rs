@@ -39,37 +39,48 @@ pub fn lines(
 ) {
     let Kind::Worker(worker) = &child.kind else { return };
     if worker.oneshot {
-        unit.set(Section::Service, "Type", "oneshot", "kind", "it is ready when it has ended well");
+        unit.set(
+            Section::Service,
+            "Type",
+            "oneshot",
+            "kind",
+            "the service is ready when it has exited successfully",
+        );
         let limit = [worker.runtime_max, worker.ready.within].into_iter().flatten().min();
-        time(unit, "TimeoutStartSec", limit, "runtime_max", "longer is a failed start");
+        time(unit, "TimeoutStartSec", limit, "runtime_max", "the start fails if it takes longer");
         return;
     }
     let watchdog = matches!(&plan.health, Some(Health { check: Check::Watchdog(_), .. }));
     let form = Form::of(plan);
     match (form, &plan.ready) {
         (Form::Wrapped, _) => {
-            let rule =
-                "woodward ready says so when the condition holds; only it and the command are in the way";
+            let rule = "woodward ready notifies systemd when the readiness probe succeeds";
             unit.set(Section::Service, "Type", "notify", "ready", rule);
         }
         (Form::Told, Some(_)) => {
-            unit.set(Section::Service, "Type", "notify", "ready.notify", "ready when the service says so");
+            unit.set(
+                Section::Service,
+                "Type",
+                "notify",
+                "ready.notify",
+                "ready when the service notifies systemd",
+            );
         }
         (Form::Told, None) => {
-            let rule = "without a condition it is ready when it is executed, not before";
+            let rule = "without a readiness probe, the service is ready once it has been executed";
             unit.set(Section::Service, "Type", "exec", "ready", rule);
         }
         (Form::Asked, _) => {
-            let rule = "the condition is asked for behind it: ExecStartPost=";
+            let rule = "the readiness probe runs afterwards, in ExecStartPost=";
             unit.set(Section::Service, "Type", "exec", "ready", rule);
         }
     }
     let helped = form != Form::Told || helper(plan, form).is_some();
     if helped || watchdog || plan.ready == Some(Probe::Notify) {
         let rule = if helped {
-            "woodward ready, which is not the main process, tells as well"
+            "woodward ready also sends notifications, and is not the main process"
         } else {
-            "any process of the service may tell"
+            "any process of the service may send notifications"
         };
         unit.set(Section::Service, "NotifyAccess", "all", "ready", rule);
     }
@@ -78,13 +89,13 @@ pub fn lines(
         Form::Told if plan.ready.is_none() => within + worker.ready.settle + EXTRA_TIME,
         Form::Told | Form::Wrapped => within,
     });
-    time(unit, "TimeoutStartSec", within, "ready.within", "later is a failed start");
+    time(unit, "TimeoutStartSec", within, "ready.within", "the start fails if it takes longer");
     if !plan.before_start.is_empty() || !plan.after_ready.is_empty() {
         deviates.push(Deviates {
             deviation: Deviation::TimePerCommand,
             path: plan.path.clone(),
             text: format!(
-                "each command of the start has {} for itself",
+                "each start command has its own timeout of {}",
                 worker.ready.within.map_or("no limit".to_owned(), units::show)
             ),
         });
@@ -101,7 +112,7 @@ pub const RELIES_ON: &str = "WOODWARD_RELIES_ON";
 pub fn relies(unit: &mut Unit, plan: &WorkerPlan, units: &str) {
     if asks(plan).is_some() && !units.is_empty() {
         let value = escape::word(&format!("{RELIES_ON}={units}"));
-        let rule = "while one of these is down, or is in doubt itself, it is not judged";
+        let rule = "health checks are paused while one of these units is down or failing its own checks";
         unit.set(Section::Service, "Environment", value, "health", rule);
     }
 }
@@ -179,11 +190,19 @@ fn condition(unit: &mut Unit, plan: &WorkerPlan, worker: &spec::Worker, form: Fo
                 words.extend(helper(plan, form).iter().flat_map(|health| checks(health)));
             }
             hide(plan, &mut words);
-            posts.push((words, "ready", "asks until the condition holds; fails when the main process ends"));
+            posts.push((
+                words,
+                "ready",
+                "repeats the readiness probe until it succeeds; fails if the main process exits",
+            ));
         }
         Form::Told if !worker.ready.settle.is_zero() => {
             let seconds = format!("{}", worker.ready.settle.as_secs_f64());
-            posts.push((vec!["sleep".to_owned(), seconds], "ready.settle", "it must have run this long"));
+            posts.push((
+                vec!["sleep".to_owned(), seconds],
+                "ready.settle",
+                "the service must run this long to be ready",
+            ));
         }
         Form::Told | Form::Wrapped => {}
     }
@@ -193,7 +212,7 @@ fn condition(unit: &mut Unit, plan: &WorkerPlan, worker: &spec::Worker, form: Fo
     if let (Form::Wrapped, Some(Probe::Log(_))) = (form, &plan.ready) {
         let mut words = ready(options);
         words.push("--drain".to_owned());
-        let rule = "its last lines are passed on before systemd kills what is left";
+        let rule = "forwards the last output before systemd kills the remaining processes";
         unit.set_first(Section::Service, "ExecStopPost", escape::command("-", &words), "ready.log", rule);
     }
 }
@@ -214,14 +233,23 @@ fn health(
     match health.check {
         Check::Watchdog(every) => {
             if helper(plan, form).is_none() {
-                time(unit, "WatchdogSec", Some(every), "health.watchdog", "silent for so long: it hangs");
+                time(
+                    unit,
+                    "WatchdogSec",
+                    Some(every),
+                    "health.watchdog",
+                    "the service is unhealthy if it sends no heartbeat for this long",
+                );
             } else {
                 let value = format!("WATCHDOG_USEC={}", every.as_micros());
-                let rule = "as WatchdogSec=, which would begin before readiness and start_after";
+                let rule = "replaces WatchdogSec=, which would begin before readiness and start_after";
                 unit.set(Section::Service, "Environment", value, "health.watchdog", rule);
             }
             if form == Form::Wrapped {
-                deviate(Deviation::ReadyByItsOwnWord, "READY=1 from it counts, whatever `ready` says");
+                deviate(
+                    Deviation::ReadyByItsOwnWord,
+                    "READY=1 from the service makes it ready, regardless of `ready`",
+                );
             }
         }
         Check::Probe(_) | Check::Fresh { .. } => {}
@@ -230,7 +258,7 @@ fn health(
         let mut words = ready(options);
         words.extend(checks(health));
         hide(plan, &mut words);
-        let rule = "from here on; a hang is told to systemd as its watchdog";
+        let rule = "runs the health checks, and reports a failure through systemd's watchdog";
         unit.set(Section::Service, "ExecStartPost", escape::command("", &words), "health", rule);
     }
     let (signal, shutdown) = match worker.shutdown_if_sick.unwrap_or(child.shutdown) {
@@ -238,13 +266,19 @@ fn health(
         Shutdown::Time(time) => (plan.stop.signal, Some(time)),
         Shutdown::Infinity => (plan.stop.signal, None),
     };
-    let rule = "one that hangs is asked to stop as any other";
+    let rule = "an unhealthy service receives the normal stop signal";
     let name = units::signal_names().find(|name| units::signal(name) == Ok(signal));
     let name = name.map_or(signal.to_string(), str::to_owned);
     unit.set(Section::Service, "WatchdogSignal", name, "stop.signal", rule);
-    time(unit, "TimeoutAbortSec", shutdown, "health.shutdown", "and killed after this time");
+    time(
+        unit,
+        "TimeoutAbortSec",
+        shutdown,
+        "health.shutdown",
+        "an unhealthy service is killed after this timeout",
+    );
     if plan.stop.command.is_some() {
-        deviate(Deviation::NoStopCommandWhenSick, "one that hangs gets the stop signal at once");
+        deviate(Deviation::NoStopCommandWhenSick, "an unhealthy service receives the stop signal at once");
     }
 }
 

@@ -17,12 +17,12 @@ pub fn refuse(rendering: &Rendering) -> Result<(), Error> {
     for unit in &rendering.units {
         // `web` with a socket `admin`, and `web-admin` with one of its own: the later file would take the other's place.
         if let Some(other) = names.insert(&unit.name, &unit.path) {
-            let text = format!("{} is the name of a unit of {other}, too", unit.name);
+            let text = format!("{} is also the name of a unit of {other}", unit.name);
             return Err(Error::Impossible { path: unit.path.clone(), text });
         }
         if unit.name.len() > MAX_NAME {
             let text =
-                format!("{} has {} bytes, and a unit's name has 255 at most", unit.name, unit.name.len());
+                format!("{} is {} bytes long, but a unit name is limited to 255", unit.name, unit.name.len());
             return Err(Error::Impossible { path: unit.path.clone(), text });
         }
         for line in &unit.lines {
@@ -39,19 +39,19 @@ fn fault(key: &str, value: &str) -> Option<&'static str> {
     // A blank at the end protects a backslash in front of it.
     let padded = value.ends_with([' ', '\t']) && !value.ends_with("\\ ");
     if value.contains('\0') {
-        Some("holds a NUL character")
+        Some("contains a NUL character")
     } else if value.contains(['\n', '\r']) {
-        Some("holds the end of a line, which cannot be written there")
+        Some("contains a line break, which this setting cannot express")
     } else if value.chars().any(escape::is_noncharacter) {
-        Some("holds a character that is none, and systemd calls the line no UTF-8")
+        Some("contains a Unicode noncharacter, which systemd rejects as invalid UTF-8")
     } else if encoding::has_raw_bytes(value) {
-        Some("holds a byte that is not UTF-8, as a unit has to be")
+        Some("contains invalid UTF-8, which a unit file does not allow")
     } else if value.starts_with([' ', '\t']) || padded {
-        Some("begins or ends with a blank, which cannot be written there")
+        Some("begins or ends with whitespace, which this setting cannot express")
     } else if value.len() + key.len() + 1 >= MAX_LINE {
         Some("is longer than 1 MiB, the longest line systemd reads")
     } else if value.chars().rev().take_while(|c| *c == '\\').count() % 2 == 1 {
-        Some("ends with a backslash, which cannot be written there")
+        Some("ends with a backslash, which this setting cannot express")
     } else {
         None
     }
@@ -72,7 +72,7 @@ mod tests {
     fn what_no_line_can_hold_is_refused_with_the_child() {
         for value in ["a\0b", "/a\nb", "/a ", " /a", "/a\\", "/\u{fffe}", &"x".repeat(1 << 20)] {
             let message = of(value).unwrap_err().to_string();
-            assert!(message.starts_with("cannot make a unit of t/a: `working_directory`"), "{message}");
+            assert!(message.starts_with("cannot generate a unit for t/a: `working_directory`"), "{message}");
         }
         assert_eq!(of("/a b\\\\"), Ok(()));
         assert_eq!(of("/a\\ "), Ok(()));

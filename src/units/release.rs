@@ -43,7 +43,7 @@ impl FromStr for Release {
     fn from_str(text: &str) -> Result<Release, String> {
         match text.parse() {
             Ok(number) if number >= Release::OLDEST.0 => Ok(Release(number)),
-            _ => Err(format!("a release of systemd from {} on", Release::OLDEST)),
+            _ => Err(format!("expected a systemd release, {} or later", Release::OLDEST)),
         }
     }
 }

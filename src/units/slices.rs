@@ -29,7 +29,7 @@ pub fn units(plan: &Plan, options: &Options) -> Vec<Unit> {
             "Description",
             super::escape::text(&text),
             "description",
-            "What people read.",
+            "Shown by systemctl and in the journal.",
         );
         let source = &options.source;
         if source.is_absolute() {
@@ -39,7 +39,7 @@ pub fn units(plan: &Plan, options: &Options) -> Vec<Unit> {
                 "SourcePath",
                 source,
                 "",
-                "systemd names the tree file when it has changed.",
+                "Lets systemctl report that the tree file has changed.",
             );
         }
         unit

@@ -35,17 +35,23 @@ pub fn units(
         deviations.push(Deviates { deviation, path: plan.path.clone(), text: text.to_owned() });
     };
     if plan.listen.len() > 1 {
-        deviates(Deviation::SocketOrder, "find them by LISTEN_FDNAMES");
+        deviates(Deviation::SocketOrder, "identify the sockets by LISTEN_FDNAMES");
     }
     if !plan.listen.is_empty() && !plan.lazy {
-        deviates(Deviation::SocketStarts, "while it is stopped, who connects starts it");
+        deviates(Deviation::SocketStarts, "while the service is stopped, a connection starts it");
     }
     let mut sockets = Vec::new();
     for listen in &plan.listen {
         let name = name(&unit.name, plan, listen);
-        unit.set(Section::Unit, "Requires", &name, "listen", "It does not run without its sockets.");
-        unit.set(Section::Unit, "After", &name, "listen", "Sockets are there before it.");
-        unit.set(Section::Service, "Sockets", &name, "listen", "The sockets it is given.");
+        unit.set(Section::Unit, "Requires", &name, "listen", "The service does not run without its sockets.");
+        unit.set(
+            Section::Unit,
+            "After",
+            &name,
+            "listen",
+            "The sockets are opened before the service starts.",
+        );
+        unit.set(Section::Service, "Sockets", &name, "listen", "The sockets that are passed to the service.");
         sockets.push(socket(name, unit, plan, listen, root, options, &mut deviates));
     }
     sockets
@@ -59,7 +65,7 @@ pub fn want(anchor: &mut Unit, sockets: &[Unit]) {
             "Wants",
             &socket.name,
             "listen.lazy",
-            "Its sockets wait in the place of a lazy service.",
+            "A lazy service is not started; only its sockets are opened.",
         );
     }
 }
@@ -84,13 +90,13 @@ fn socket(
 ) -> Unit {
     let mut unit = Unit::new(name, plan.path.clone());
     let text = escape::text(&format!("{}: socket {}", plan.path, listen.name));
-    unit.set(Section::Unit, "Description", text, "listen.name", "What people read.");
+    unit.set(Section::Unit, "Description", text, "listen.name", "Shown by systemctl and in the journal.");
     unit.set(
         Section::Unit,
         "PartOf",
         root,
         "listen",
-        "It closes with the tree, and no restart within closes it.",
+        "The socket stays open across restarts and closes when the tree stops.",
     );
     let mut set = |key, value: String, tree_key, rule| unit.set(Section::Socket, key, value, tree_key, rule);
     match &listen.address {
@@ -104,17 +110,34 @@ fn socket(
         }
         Address::Unix(file) => {
             let file = escape::specifiers(&file.display().to_string());
-            set("ListenStream", file, "listen.unix", "A socket of the file system; its directory is made.");
-            set("SocketMode", format!("{:04o}", listen.mode), "listen.mode", "Who may connect.");
-            set("RemoveOnStop", "yes".to_owned(), "listen.unix", "The file goes with the socket.");
+            set(
+                "ListenStream",
+                file,
+                "listen.unix",
+                "A socket in the file system. Its directory is created if needed.",
+            );
+            set(
+                "SocketMode",
+                format!("{:04o}", listen.mode),
+                "listen.mode",
+                "The permissions of the socket file.",
+            );
+            set(
+                "RemoveOnStop",
+                "yes".to_owned(),
+                "listen.unix",
+                "The file is removed when the socket closes.",
+            );
             let owners =
                 [("SocketUser", "listen.user", &listen.user), ("SocketGroup", "listen.group", &listen.group)];
             for (key, tree_key, owner) in owners {
                 match owner {
                     Some(_) if options.scope == Scope::User => {
-                        deviates(Deviation::UserManager, &format!("`{tree_key}` is left out"));
+                        deviates(Deviation::UserManager, &format!("`{tree_key}` is omitted"));
                     }
-                    Some(owner) => set(key, escape::specifiers(owner), tree_key, "Whose file it is."),
+                    Some(owner) => {
+                        set(key, escape::specifiers(owner), tree_key, "The owner of the socket file.")
+                    }
                     None => {}
                 }
             }
@@ -125,12 +148,17 @@ fn socket(
             "Backlog",
             listen.backlog.to_string(),
             "listen.backlog",
-            "So many connections wait to be accepted.",
+            "The maximum number of connections waiting to be accepted.",
         );
     }
-    set("FileDescriptorName", escape::specifiers(&listen.name), "listen.name", "Its name in LISTEN_FDNAMES.");
-    set("Service", service.name.clone(), "listen", "Whom it belongs to.");
-    let rule = "A service that fails at each connection is a matter of restart rules, not of the socket.";
+    set(
+        "FileDescriptorName",
+        escape::specifiers(&listen.name),
+        "listen.name",
+        "The socket's name in LISTEN_FDNAMES.",
+    );
+    set("Service", service.name.clone(), "listen", "The service that receives the socket.");
+    let rule = "If the service fails on every connection, its restart rules apply instead of a socket limit.";
     set("TriggerLimitBurst", "0".to_owned(), "listen.lazy", rule);
     unit
 }

@@ -29,7 +29,7 @@ const STORE: &str = "4096";
 
 /// The units of a tree: one.
 pub fn render(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
-    Ok(whole(plan, options, "asked for: --mode supervised"))
+    Ok(whole(plan, options, "requested with --mode supervised"))
 }
 
 /// The one unit of a tree, with the reason for it.
@@ -38,27 +38,45 @@ pub(super) fn whole(plan: &Plan, options: &Options, reason: &str) -> Rendering {
     let mut unit = Unit::new(format!("{}.service", names::stem(&options.prefix, &path)), path.clone());
     about(&mut unit, plan, options);
     if options.scope == Scope::System {
-        let rule = "what it starts may need addresses";
+        let rule = "the services may need the network";
         unit.set(Section::Unit, "After", "network.target", "", rule);
     }
-    let rule = "a keeper that is killed is started again, however often: its services live on meanwhile";
+    let rule = "a killed keeper is always restarted, and its services keep running in the meantime";
     unit.set(Section::Unit, "StartLimitIntervalSec", "0", "", rule);
-    let rule = "a keeper that was killed or hangs is started again; a tree that has ended stays so";
+    let rule = "a killed or hung keeper is restarted; a tree that has exited stays down";
     unit.set(Section::Service, "Restart", "on-abnormal", "exhausted", rule);
-    let rule = "the keeper could not go on, which is not an end of the tree: once more";
+    let rule = "this status means that the keeper failed, not the tree, so the keeper is restarted";
     unit.set(Section::Service, "RestartForceExitStatus", "75 101", "", rule);
-    unit.set(Section::Service, "RestartSec", "0", "", "nobody watches its services meanwhile");
+    unit.set(
+        Section::Service,
+        "RestartSec",
+        "0",
+        "",
+        "the services are unsupervised until the keeper is back",
+    );
     let slice = format!("{}.slice", names::stem(&options.prefix, &path));
-    unit.set(Section::Service, "Slice", slice, "", "a tree has a slice of its own");
+    unit.set(Section::Service, "Slice", slice, "", "each tree has its own slice");
     process(&mut unit, plan, None, true, options);
     let mut deviations = Vec::new();
     if plan.tree.root.exhausted == Exhausted::Reboot {
         reboots(&mut unit, options, &mut deviations);
     }
     let target = if options.scope == Scope::User { "default.target" } else { "multi-user.target" };
-    unit.set(Section::Install, "WantedBy", target, "", "started with the host");
-    unit.set(Section::Woodward, "Mode", Mode::Supervised.name(), "", "what `auto` chose, or was asked for");
-    unit.set(Section::Woodward, "Reason", escape::text(reason), "", "why it is not made of plain units");
+    unit.set(Section::Install, "WantedBy", target, "", "starts at boot");
+    unit.set(
+        Section::Woodward,
+        "Mode",
+        Mode::Supervised.name(),
+        "",
+        "the mode that was requested or that `auto` chose",
+    );
+    unit.set(
+        Section::Woodward,
+        "Reason",
+        escape::text(reason),
+        "",
+        "the reason why plain units are not used",
+    );
     let choices = vec![Choice { path, mode: Mode::Supervised, reason: reason.to_owned() }];
     Rendering { units: vec![unit], deviations, choices }
 }
@@ -68,7 +86,13 @@ fn about(unit: &mut Unit, plan: &Plan, options: &Options) {
     let description =
         plan.supervisors.iter().find(|s| s.path == unit.path).and_then(|s| s.description.clone());
     let text = description.unwrap_or_else(|| format!("Supervision tree {}", unit.path));
-    unit.set(Section::Unit, "Description", escape::text(&text), "description", "for people");
+    unit.set(
+        Section::Unit,
+        "Description",
+        escape::text(&text),
+        "description",
+        "shown by systemctl status and in the journal",
+    );
     let source = escape::specifiers(&options.source.display().to_string());
     unit.set(Section::Unit, "SourcePath", source, "", "systemctl status names the tree");
 }
@@ -76,13 +100,13 @@ fn about(unit: &mut Unit, plan: &Plan, options: &Options) {
 /// `exhausted = "reboot"`. Not by `FailureAction=`, which on some releases is taken before a keeper is started again.
 fn reboots(unit: &mut Unit, options: &Options, deviations: &mut Vec<Deviates>) {
     if options.scope == Scope::User {
-        let text = "`exhausted = \"reboot\"`: the tree ends, and the host goes on".to_owned();
+        let text = "`exhausted = \"reboot\"`: the tree stops, and the host keeps running".to_owned();
         deviations.push(Deviates { deviation: Deviation::UserManager, path: unit.path.clone(), text });
         return;
     }
     let script = "[ \"$EXIT_CODE $EXIT_STATUS\" != \"exited 1\" ] || exec systemctl --no-block reboot";
     let line = escape::command("", &["/bin/sh".to_owned(), "-c".to_owned(), script.to_owned()]);
-    let rule = "giving up means a reboot; a wrong tree file, or a keeper that was killed, does not";
+    let rule = "reboots when the tree gives up, but not for an invalid tree file or a killed keeper";
     unit.set(Section::Service, "ExecStopPost", line, "exhausted", rule);
 }
 
@@ -91,11 +115,11 @@ fn reboots(unit: &mut Unit, options: &Options, deviations: &mut Vec<Deviates>) {
 pub(super) fn ends(unit: &mut Unit, restart: Restart) {
     let (prevent, rule) = match restart {
         Restart::Permanent | Restart::Temporary => {
-            ("64 77 78", "wrong use, not permitted, a wrong tree file: once more would not help")
+            ("64 77 78", "a restart would not fix a usage error, a permission error or an invalid tree file")
         }
         Restart::Transient => (
             "1 64 77 78",
-            "a supervisor that gives up ends with `shutdown`, which is a normal exit; the others: once more would not help",
+            "a supervisor that gives up exits with `shutdown`, which is a normal exit; a restart would not fix the other statuses",
         ),
     };
     unit.set(Section::Service, "RestartPreventExitStatus", prevent, "restart", rule);
@@ -107,60 +131,54 @@ pub(super) fn process(unit: &mut Unit, plan: &Plan, at: Option<&str>, comes_back
     let set = |unit: &mut Unit, key, value: &str, tree_key, rule| {
         unit.set(Section::Service, key, value, tree_key, rule);
     };
-    set(unit, "Type", "notify", "", "woodward says when the tree is up");
-    set(unit, "NotifyAccess", "exec", "", "services have a socket of their own for that");
+    set(unit, "Type", "notify", "", "woodward notifies systemd when the tree is up");
+    set(unit, "NotifyAccess", "exec", "", "services have their own notification socket");
     let run = line("run", at, true, options);
     set(unit, "ExecStart", &run, "id", "the main process is the keeper of the tree");
     for (name, value) in &options.environment {
         let value = escape::word(&format!("{name}={value}"));
-        set(unit, "Environment", &value, "", "the tree was read with it");
+        set(unit, "Environment", &value, "", "the tree was read with this variable");
     }
-    set(unit, "ExecReload", "/bin/kill -HUP $MAINPID", "", "the tree file is read again");
+    set(unit, "ExecReload", "/bin/kill -HUP $MAINPID", "", "applies the tree file again");
     let sweep = line("sweep", at, false, options);
-    set(
-        unit,
-        "ExecStopPost",
-        &sweep,
-        "",
-        "ends what is left after a stop; after a failure it leaves all alone",
-    );
+    set(unit, "ExecStopPost", &sweep, "", "kills leftover processes after a stop, but not after a failure");
     if comes_back {
-        let rule = "only the keeper belongs to systemd; services belong to the keeper, and outlive it";
+        let rule = "systemd manages only the keeper; the keeper manages the services, which can outlive it";
         set(unit, "KillMode", "process", "", rule);
     } else {
-        let rule = "it is not started again: what it leaves has nobody";
+        let rule = "the keeper is not restarted, so leftover processes would be unsupervised";
         set(unit, "KillMode", "mixed", "restart", rule);
     }
-    set(unit, "Delegate", "yes", "", "each service has a control group of its own below it");
+    set(unit, "Delegate", "yes", "", "each service gets its own cgroup below the unit's");
     if options.release >= Release(254) {
-        let rule = "the keeper is beside them: a group with limits below it can have no process";
+        let rule = "the keeper needs its own cgroup, because a cgroup that delegates limits cannot contain processes";
         set(unit, "DelegateSubgroup", LEAVES[1], "", rule);
     }
-    set(
-        unit,
-        "OOMPolicy",
-        "continue",
-        "",
-        "what runs out of memory is one service, and woodward's to restart",
-    );
+    set(unit, "OOMPolicy", "continue", "", "an OOM kill affects one service, which woodward restarts");
     set(unit, "TasksMax", "infinity", "tasks_max", "each service has its own limit");
     set(unit, "LogRateLimitIntervalSec", NO_RATE_LIMIT, "log_rate_limit", "each service has its own limit");
-    set(unit, "FileDescriptorStoreMax", STORE, "", "statuses of what ends while no keeper watches");
+    set(
+        unit,
+        "FileDescriptorStoreMax",
+        STORE,
+        "",
+        "preserves the exit statuses of services that exit while no keeper runs",
+    );
     if options.release < Release(254) {
         let value = format!("FDSTORE={STORE}");
-        set(unit, "Environment", &value, "", "systemd tells the size itself from 254 on");
+        set(unit, "Environment", &value, "", "only systemd 254 and later report this size themselves");
     }
     let patience = TIMEOUT.as_secs().to_string();
-    set(unit, "WatchdogSec", &patience, "", "the keeper answers as long as the daemon does");
-    let rule = "the keeper has all signals blocked: SIGABRT would wait for ever";
+    set(unit, "WatchdogSec", &patience, "", "the keeper sends heartbeats as long as the daemon responds");
+    let rule = "the keeper blocks all signals, so SIGABRT would have no effect";
     set(unit, "WatchdogSignal", "SIGKILL", "", rule);
-    set(unit, "TimeoutStartSec", "infinity", "ready.within", "a tree has its own deadlines for starting");
+    set(unit, "TimeoutStartSec", "infinity", "ready.within", "the tree has its own start timeouts");
     let (stop, rule) = match outline::longest_stop(plan) {
         Some(time) => (
             (time + TIMEOUT).as_secs().to_string(),
-            "the slowest stop the tree allows, and time for a hook; woodward asks for more while it is at it",
+            "the longest stop that the tree allows, plus time for a hook; woodward extends it while stopping",
         ),
-        None => ("infinity".to_owned(), "something in the tree may take as long as it likes to stop"),
+        None => ("infinity".to_owned(), "a child in the tree has no stop timeout"),
     };
     set(unit, "TimeoutStopSec", &stop, "shutdown", rule);
     hardening::lines(unit, plan, options);

@@ -109,7 +109,7 @@ pub fn values(text: &str) -> Result<Vec<String>, String> {
             (Ok(first), Ok(last)) if first <= last && last - first < 1000 => {
                 (first..=last).map(|number| number.to_string()).collect()
             }
-            _ => return Err(format!("\"{text}\" is no range of at most 1000 numbers such as 0..9")),
+            _ => return Err(format!("\"{text}\" is not a range of at most 1000 numbers, such as 0..9")),
         },
         None => text.split(',').map(str::to_owned).collect(),
     };
@@ -118,7 +118,9 @@ pub fn values(text: &str) -> Result<Vec<String>, String> {
     };
     let different = values.iter().collect::<BTreeSet<_>>().len() == values.len();
     if values.len() < 2 || !different || !values.iter().all(fits) {
-        return Err(format!("\"{text}\": two different values at least, of letters, digits and _ . :"));
+        return Err(format!(
+            "\"{text}\": give at least two different values, made of letters, digits and _ . :"
+        ));
     }
     Ok(values)
 }
@@ -157,7 +159,7 @@ pub fn instances(renderings: &[(String, Rendering)]) -> Instances {
 /// A template for one unit and concrete ones for values it does not give.
 fn one(name: &str, of_values: &[(&str, &Unit)], all: &mut Instances) {
     if let Some((_, unit)) = of_values.first().filter(|_| name.contains('@')) {
-        let value = "is left out: its instances have arguments, and cannot be those of a tree too".to_owned();
+        let value = "it is omitted, because it is already a template for its own arguments".to_owned();
         all.misfits.push(Misfit { unit: name.to_owned(), path: unit.path.clone(), key: "", value });
         return;
     }
@@ -199,7 +201,7 @@ fn one(name: &str, of_values: &[(&str, &Unit)], all: &mut Instances) {
         let key = misfit.get(value).copied().unwrap_or_default();
         let line = unit.lines.iter().find(|line| line.key == key).map(|line| line.value.clone());
         let (unit, path) = (unit.name.clone(), unit.path.clone());
-        let value = line.unwrap_or_else(|| "has other lines".to_owned());
+        let value = line.unwrap_or_else(|| "it has different lines".to_owned());
         all.misfits.push(Misfit { unit, path, key, value });
     }
 }
@@ -366,7 +368,7 @@ pub fn argument(plan: &WorkerPlan, deviations: &mut Vec<Deviates>) -> WorkerPlan
                     deviations.push(Deviates {
                         deviation: Deviation::OneArgument,
                         path: plan.path.clone(),
-                        text: format!("{} would all be the name of the instance", names.join(", ")),
+                        text: format!("{} would all be set to the instance name", names.join(", ")),
                     });
                 }
                 return instance;

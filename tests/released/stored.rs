@@ -234,7 +234,7 @@ fn units_that_a_release_installed_are_known_as_its_own() {
         };
         put();
         let (code, text) = does("install", &install);
-        assert!(code == Some(0) && !text.contains("by hand"), "{}: install: {text}", name(&release));
+        assert!(code == Some(0) && !text.contains("edited manually"), "{}: install: {text}", name(&release));
         for file in files(&units).into_values() {
             fs::remove_file(file).expect("it can be removed");
         }

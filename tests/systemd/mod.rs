@@ -319,12 +319,12 @@ fn an_existing_unit_that_a_person_stops_stays_down() {
     bed.sh("systemctl start woodward");
     bed.wait("woodward is-up && systemctl is-active own");
     bed.sh("systemctl stop own");
-    bed.wait("woodward status --json | grep -q 'own.service was stopped by hand'");
+    bed.wait("woodward status --json | grep -q 'own.service was stopped manually'");
     assert!(!bed.holds("systemctl is-active own"));
     // It is back: taken over as it is.
     bed.sh("systemctl start own");
     let started = bed.sh("systemctl show own -P InvocationID");
-    bed.wait("woodward is-up && ! woodward status --json | grep -q 'stopped by hand'");
+    bed.wait("woodward is-up && ! woodward status --json | grep -q 'stopped manually'");
     assert_eq!(bed.sh("systemctl show own -P InvocationID"), started);
 }
 
@@ -341,6 +341,6 @@ fn a_unit_that_does_not_stop_is_killed() {
 fn a_unit_that_systemd_restarts_by_itself_is_refused() {
     let bed = with_a_unit("Restart=always");
     bed.sh("systemctl start woodward || true");
-    bed.wait("journalctl -o cat | grep -q 'systemd restarts it by itself, Restart=always'");
+    bed.wait("journalctl -o cat | grep -q 'systemd also restarts it (Restart=always)'");
     assert!(!bed.holds("systemctl is-active own"));
 }

@@ -70,7 +70,10 @@ fn called_twice_it_writes_the_same_and_what_is_broken_is_named() {
     let second = generator(&trees, &out);
     let output = String::from_utf8_lossy(&second.stderr);
     assert_eq!(second.status.code(), Some(1), "{output}");
-    assert!(output.contains("b.toml:1:") && output.contains("another tree has a unit a.service"), "{output}");
+    assert!(
+        output.contains("b.toml:1:") && output.contains("another tree already has the unit a.service"),
+        "{output}"
+    );
     assert_eq!(text("a-x.service"), before);
     assert!(out.join("c.service").exists());
     assert!(!out.with_extension("early").exists() && !out.with_extension("late").exists());

@@ -46,7 +46,7 @@ fn installed_a_tree_runs_and_removed_it_leaves_no_file_no_link_and_no_process() 
     bed.sh("mkdir /etc/systemd/system/t-second.service.d /etc/systemd/system/t-third.service.d");
     bed.sh("echo '[Service]' > /etc/systemd/system/t-third.service.d/mine.conf");
     let output = bed.sh("woodward units remove /etc/woodward/trees/t.toml");
-    assert!(output.contains("t-third.service.d stays"), "{output}");
+    assert!(output.contains("t-third.service.d was kept"), "{output}");
     bed.sh("rm -r /etc/systemd/system/t-third.service.d");
     assert!(!bed.holds("pgrep -x sleep"), "{}", bed.sh("ps ax"));
     bed.wait("! systemctl list-units --all --plain --no-legend 't.*' 't-*' | grep .");
@@ -79,7 +79,7 @@ fn presets_of_the_host_decide_whether_a_tree_starts_with_it() {
     // Changed by hand: nothing is stopped, nothing removed.
     bed.sh("systemctl start t.service; echo '# mine' >> /etc/systemd/system/t-first.service");
     let output = bed.sh("! woodward units remove t 2>&1");
-    assert!(output.contains("t-first.service: it was changed by hand"), "{output}");
+    assert!(output.contains("t-first.service: it was edited manually"), "{output}");
     assert!(
         bed.holds("systemctl -q is-active t.service") && bed.holds("test -e /etc/systemd/system/t.service")
     );
@@ -152,10 +152,10 @@ fn units_that_no_manifest_lists_are_found_again_by_what_the_verb_advises() {
     bed.sh(INSTALL);
     let manifest = "/etc/systemd/system/.woodward-units.json";
     let remove = "! woodward units remove t 2>&1";
-    let advice = "`woodward units install TREE`, for each tree, lists them anew";
+    let advice = "run `woodward units install TREE` for each tree to list its units again";
     bed.sh(&format!(": > {manifest}"));
     let output = bed.sh(remove);
-    assert!(output.ends_with(&format!("once it is removed, {advice}")), "{output}");
+    assert!(output.ends_with(&format!("remove it, then {advice}")), "{output}");
     bed.sh(&format!("rm {manifest}"));
     let output = bed.sh(remove);
     assert!(output.ends_with(&format!("does not list it; {advice}")), "{output}");

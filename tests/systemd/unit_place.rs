@@ -100,7 +100,7 @@ fn a_child_that_the_tree_no_longer_has_leaves_no_file_and_its_drop_ins_stay() {
     fs::create_dir(&mine).expect("made");
     fs::write(fixture.unit("other.service"), "[Service]\nExecStart=/bin/true\n").expect("written");
     fixture.tree(&TREE.replace("\"mail\"", "\"post\""));
-    let output = fixture.check("generate", &["-o", "units"], 0, &["t-mail.service.d stays"]);
+    let output = fixture.check("generate", &["-o", "units"], 0, &["t-mail.service.d was kept"]);
     assert!(!output.contains(" 0 new") && !output.contains(" 0 removed"), "{output}");
     assert!(!fixture.unit("t-mail.service").exists() && fixture.unit("t-post.service").exists());
     assert!(mine.exists() && fixture.unit("other.service").exists());
@@ -122,14 +122,14 @@ fn what_a_person_wrote_or_changed_is_neither_overwritten_nor_removed() {
         "generate",
         &["-o", "units"],
         1,
-        &["cannot overwrite units/t-mail.service: it was changed by"],
+        &["cannot overwrite units/t-mail.service: it was edited manually"],
     );
     fixture.tree(&TREE.replace("\"mail\"", "\"post\""));
     fixture.check(
         "generate",
         &["-o", "units"],
         1,
-        &["cannot remove units/t-mail.service: it was changed by hand"],
+        &["cannot remove units/t-mail.service: it was edited manually"],
     );
     assert_eq!(fixture.read("t-mail.service"), edited);
     fixture.check("generate", &["-o", "units", "--force"], 0, &[]);
@@ -162,12 +162,12 @@ fn check_and_diff_say_what_differs_and_end_with_1() {
     let fixture = Fixture::new(TREE);
     fixture.check("check", &["-o", "units"], 1, &["units/t-web.service: missing"]);
     fixture.generate();
-    fixture.check("check", &["-o", "units"], 0, &["as the tree says"]);
-    fixture.check("generate", &["--check", "-o", "units"], 0, &["as the tree says"]);
+    fixture.check("check", &["-o", "units"], 0, &["up to date"]);
+    fixture.check("generate", &["--check", "-o", "units"], 0, &["up to date"]);
     assert_eq!(fixture.check("diff", &["-o", "units"], 0, &[]), "");
     fixture.tree(&TREE.replace("1000", "1001").replace("\"mail\"", "\"post\""));
     let differs =
-        ["t-web.service: differs", "t-post.service: missing", "t-mail.service: the tree no longer has it"];
+        ["t-web.service: differs", "t-post.service: missing", "t-mail.service: it is no longer in the tree"];
     fixture.check("check", &["-o", "units"], 1, &differs);
     fixture.check("generate", &["--check", "-o", "units"], 1, &differs);
     let diff = ["-ExecStart=/bin/sleep 1000", "+ExecStart=/bin/sleep 1001", "--- /dev/null", "+++ /dev/null"];

@@ -97,7 +97,7 @@ fn configure(
     remove(&mut spec["process"], "rlimits");
     while let Some(word) = words.next() {
         let (flag, value) = word.split_once('=').unwrap_or((&word, ""));
-        let number = || value.parse::<i64>().map_err(|_| format!("{word}: that is no number"));
+        let number = || value.parse::<i64>().map_err(|_| format!("{word}: the value is not a number"));
         match flag {
             "--network" if value == "host" => {
                 let namespaces = spec["linux"]["namespaces"].as_array_mut();
@@ -133,14 +133,15 @@ fn configure(
             "--user" => {
                 let (user, group) = value.split_once(':').unwrap_or((value, "0"));
                 let number = |text: &str| {
-                    text.parse::<u32>().map_err(|_| format!("{text} is no number of a user or group"))
+                    text.parse::<u32>().map_err(|_| format!("{text} is not a numeric user or group ID"))
                 };
                 spec["process"]["user"]["uid"] = json!(number(user)?);
                 spec["process"]["user"]["gid"] = json!(number(group)?);
             }
             "--group-add" => push(&mut spec["process"]["user"]["additionalGids"], json!(number()?)),
             "--umask" => {
-                let mask = u32::from_str_radix(value, 8).map_err(|_| format!("{word}: that is no mask"))?;
+                let mask = u32::from_str_radix(value, 8)
+                    .map_err(|_| format!("{word}: the value is not a valid mask"))?;
                 spec["process"]["user"]["umask"] = json!(mask);
             }
             "--oom-score-adj" => spec["process"]["oomScoreAdj"] = json!(number()?),
@@ -163,7 +164,7 @@ fn configure(
                 spec["root"]["path"] = json!(root);
                 break;
             }
-            _ => return Err(format!("an OCI runtime has nothing for {word}")),
+            _ => return Err(format!("{word} is not supported with an OCI runtime")),
         }
     }
     for set in ["bounding", "effective", "permitted"] {
@@ -217,6 +218,6 @@ mod tests {
         check("--umask=0022", "/process/user/umask", json!(18));
         check("--cpu-quota=5000", "/linux/resources/cpu", json!({ "quota": 5000, "period": 100_000 }));
         let refused = configure(&mut json!({}), ["--device=/dev/fuse".to_owned()].into_iter(), |_| None);
-        assert_eq!(refused, Err("an OCI runtime has nothing for --device=/dev/fuse".to_owned()));
+        assert_eq!(refused, Err("--device=/dev/fuse is not supported with an OCI runtime".to_owned()));
     }
 }

@@ -48,7 +48,7 @@ pub(super) fn main_process() -> Result<Option<Process>, String> {
 
 fn gone(pid: Option<i32>) -> String {
     let pid = pid.map(|pid| format!(", pid {pid},")).unwrap_or_default();
-    format!("not ready: the main process{pid} has ended")
+    format!("not ready: the main process{pid} has exited")
 }
 
 impl Asking {
@@ -110,7 +110,7 @@ impl Asking {
         match (outcome, last) {
             (Ok(()), Some(_)) => self.tell("STATUS="),
             (Ok(()), None) => {}
-            (Err(why), Some(last)) => return Err(format!("{why}; last answer: {last}")),
+            (Err(why), Some(last)) => return Err(format!("{why}; last result: {last}")),
             (Err(why), None) => return Err(why),
         }
         Ok(())
@@ -148,7 +148,7 @@ pub(super) async fn ask(probe: &Probe) -> Result<(), NotReady> {
         Probe::Exec(command) => sidecar::run(command).await.map_err(NotReady::new),
         _ => match readiness::ask(probe).await {
             Some(answer) => answer,
-            None => Err(NotReady::new("it cannot be asked".to_owned())),
+            None => Err(NotReady::new("the probe cannot be run".to_owned())),
         },
     }
 }

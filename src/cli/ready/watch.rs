@@ -114,14 +114,14 @@ pub(super) async fn watch(asking: &Asking, health: &Health) {
                         stopping = is_being_stopped(asking) => stopping,
                     };
                     if !is_being_stopped {
-                        say(format_args!("<3>hangs: {why}, {} times in a row", health.misses));
+                        say(format_args!("<3>unhealthy: {why}, {} times in a row", health.misses));
                         asking.tell("WATCHDOG=trigger");
                     }
                 }
                 Todo::Suspended => {
                     suspended = true;
                     why.clear();
-                    asking.tell("STATUS=not asked while what it relies on is not up");
+                    asking.tell("STATUS=health checks are paused while a dependency is not up");
                 }
                 Todo::Resumed => {
                     suspended = false;

@@ -28,29 +28,30 @@ use crate::report::{self, Code, Failure, say};
 use crate::units::forecast::{Because, Fate, Forecast, Model, What, foresee};
 use crate::units::manifest::{self, File, Step};
 
-/// Makes running units those of a tree: says who restarts, then does it
+/// Update a tree's units and restart those that changed
 ///
-/// Only units whose change takes a restart are restarted, and whom systemd
-/// restarts with them. Units that are down stay down.
+/// Prints the plan, then carries it out. Only units whose change requires a restart
+/// are restarted, along with the units that systemd restarts with them. Stopped
+/// units stay stopped.
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
     asked: Asked,
-    /// Where they are [default: where systemd looks]
+    /// Directory of the units [default: systemd's unit directory]
     #[arg(short, long, value_name = "DIR")]
     output: Option<PathBuf>,
-    /// Say what would happen, do nothing
+    /// Show what would happen without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// Start the tree if it is down
+    /// Start the tree if it is stopped
     #[arg(long)]
     now: bool,
-    /// Also what was changed by hand
+    /// Overwrite manually edited units
     #[arg(long)]
     force: bool,
     #[command(flatten)]
     timeout: Timeout,
-    /// What happens as an array on standard output
+    /// Print the changes as a JSON array
     #[arg(long)]
     json: bool,
 }
@@ -105,10 +106,10 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
 
 /// What a person can do when systemd has not done all of it.
 fn left(forecast: &Forecast) -> String {
-    let hint = "the files are in place; the same command again restarts who has not restarted";
+    let hint = "the files are installed; run the same command again to finish the pending restarts";
     match forecast.of(What::Start) {
         starts if starts.is_empty() => hint.to_owned(),
-        starts => format!("{hint}; what is down: systemctl start {}", starts.join(" ")),
+        starts => format!("{hint}; to start the stopped units, run systemctl start {}", starts.join(" ")),
     }
 }
 
@@ -163,7 +164,7 @@ pub(super) struct Now {
 pub(super) fn now(manager: &Manager, names: &BTreeSet<&str>) -> Result<Now, Failure> {
     let Now { mut up, mut marked, mut instances } = Now::default();
     if !manager.runs() {
-        say(format_args!("warning: systemd does not run here: this is about files alone"));
+        say(format_args!("warning: systemd is not running, so only the files are considered"));
         return Ok(Now::default());
     }
     let names: Vec<&str> = names.iter().copied().collect();
@@ -248,7 +249,9 @@ fn consequence(fate: &Fate) -> Consequence {
         What::Reread => "goes on",
     };
     let because = match &fate.because {
-        Because::Keys(keys) if keys.is_empty() => "it was to restart before, and has not".to_owned(),
+        Because::Keys(keys) if keys.is_empty() => {
+            "a restart from an earlier apply is still pending".to_owned()
+        }
         Because::Keys(keys) => {
             format!("{} differ{}", keys.join(", "), if keys.len() == 1 { "s" } else { "" })
         }

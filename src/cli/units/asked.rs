@@ -17,51 +17,51 @@ pub struct Asked {
     /// Tree file
     #[arg(value_name = "TREE")]
     pub tree: PathBuf,
-    /// native, supervised or auto
+    /// Kind of units: native, supervised or auto
     ///
-    /// native: plain units, nothing of woodward runs. supervised: one unit that
-    /// is `woodward run`. auto: per subtree the first of them that means what
-    /// the tree means.
+    /// native generates plain units that need no woodward daemon. supervised generates one unit that
+    /// runs `woodward run`. auto uses native for each subtree whose behavior plain units preserve, and
+    /// supervised for the others.
     #[arg(long, value_name = "MODE", default_value = "auto", value_parser = mode)]
     pub mode: Mode,
-    /// Release that reads them [default: the host's]
+    /// Target systemd release [default: this host's]
     #[arg(long, value_name = "RELEASE")]
     pub systemd: Option<Release>,
-    /// Units for systemctl --user
+    /// Generate units for systemctl --user
     #[arg(long)]
     pub user_scope: bool,
-    /// In front of the name of every unit
+    /// Prefix for every unit name
     #[arg(long, value_name = "PREFIX", default_value = "", hide_default_value = true, value_parser = prefix)]
     pub prefix: String,
-    /// Nothing, if the units would mean something else
+    /// Fail if the units would behave differently from the tree
     #[arg(long)]
     pub strict: bool,
-    /// Deviations that are agreed to, by name
+    /// Accept these deviations, by name
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = deviation)]
     pub accept: Vec<Deviation>,
-    /// What the tree may see of the environment
+    /// Pass an environment variable to the tree
     ///
-    /// NAME (its value here) or NAME=VALUE. Without it the tree is read with an
-    /// empty environment: the units are the same whoever makes them.
+    /// Give NAME to pass its current value, or NAME=VALUE. By default the tree is read with an
+    /// empty environment, so the units do not depend on who generates them.
     #[arg(long, value_name = "NAME")]
     pub env: Vec<String>,
-    /// Short name of their host [default: this one's]
+    /// Short name of the target host [default: this host's]
     #[arg(long, value_name = "HOST")]
     pub host: Option<String>,
-    /// Where the tree will lie [default: where it lies]
+    /// Tree's directory on the target [default: as here]
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// Give a variable of the tree a value
+    /// Set a variable of the tree
     #[arg(long = "var", value_name = "NAME=VALUE", value_parser = variable)]
     pub vars: Vec<(String, String)>,
-    /// Templates by a variable: instance=0..9
+    /// Generate templates over a variable: instance=0..9
     ///
-    /// NAME=FIRST..LAST or NAME=A,B,C. Each unit becomes NAME@.service, in which
-    /// %i is the value; where no template gives the text of a value, it has a
-    /// unit of its own, and that is said.
+    /// Give NAME=FIRST..LAST or NAME=A,B,C. Each unit becomes NAME@.service, in which
+    /// %i is the value. A value that the template cannot express gets its own
+    /// unit, and the summary reports it.
     #[arg(long, value_name = "NAME=VALUES", value_parser = values)]
     pub template: Option<(String, Vec<String>)>,
-    /// Where woodward will lie [default: where it lies]
+    /// Path of woodward on the target [default: as here]
     #[arg(long, value_name = "PATH")]
     pub program: Option<PathBuf>,
 }
@@ -95,7 +95,7 @@ impl Asked {
             first.get_or_insert(rendered);
         }
         let Instances { rendering, misfits } = template::instances(&renderings);
-        let mut first = first.ok_or_else(|| Failure::new(Code::Usage, "no value for the template"))?;
+        let mut first = first.ok_or_else(|| Failure::new(Code::Usage, "the template has no values"))?;
         (first.rendering, first.misfits) = (rendering, misfits);
         Ok(first)
     }
@@ -172,7 +172,7 @@ fn deviation(text: &str) -> Result<Deviation, String> {
 }
 
 fn one_of<'a>(names: impl Iterator<Item = &'a str>) -> String {
-    format!("one of {}", names.collect::<Vec<_>>().join(", "))
+    format!("expected one of {}", names.collect::<Vec<_>>().join(", "))
 }
 
 /// What the name of a unit may begin with.
@@ -182,6 +182,6 @@ fn prefix(text: &str) -> Result<String, String> {
     if fits {
         Ok(text.to_owned())
     } else {
-        Err("letters, digits, `_`, `-`, `:` and `.`, which is not the first".to_owned())
+        Err("use only letters, digits, `_`, `-`, `:` and `.`, and do not start with `.`".to_owned())
     }
 }

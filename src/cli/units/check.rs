@@ -9,17 +9,18 @@ use super::summary::Report;
 use crate::report::{self, Code, Failure};
 use crate::units::manifest::{self, File, Step, What};
 
-/// Exit 1 if a directory holds anything but a tree's units
+/// Check that a directory's units match a tree
 ///
-/// Says which files differ. Drop-ins and files of others do not count.
+/// Lists the files that differ and exits 1 if there are any. Drop-ins and unrelated
+/// files are ignored.
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
     asked: Asked,
-    /// Where the units are
+    /// Directory of the units
     #[arg(short, long, value_name = "DIR")]
     output: PathBuf,
-    /// The report as an object on standard output
+    /// Print the report as a JSON object
     #[arg(long)]
     json: bool,
 }
@@ -64,7 +65,7 @@ fn text(dir: &Path, steps: &[Step], listed: bool) -> String {
         let what = match step.what {
             What::New => "missing",
             What::Changed => "differs",
-            What::Removed => "the tree no longer has it",
+            What::Removed => "it is no longer in the tree",
             What::Same => continue,
         };
         let whose = step.hands_off.as_ref().map(|hands_off| format!("; {}", why(hands_off)));
@@ -74,9 +75,9 @@ fn text(dir: &Path, steps: &[Step], listed: bool) -> String {
     let units = steps.iter().filter(|step| step.what != What::Removed).count();
     let plural = if units == 1 { "" } else { "s" };
     match (different, listed) {
-        (0, true) => out += &format!("{}: {units} unit{plural}, as the tree says\n", dir.display()),
+        (0, true) => out += &format!("{}: {units} unit{plural}, up to date\n", dir.display()),
         (0, false) => out += &format!("{}: out of date\n", dir.join(manifest::FILE).display()),
-        _ => out += &format!("{different} differ; woodward units diff shows how\n"),
+        _ => out += &format!("{different} differ; run woodward units diff for details\n"),
     }
     out
 }

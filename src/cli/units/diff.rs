@@ -9,14 +9,14 @@ use super::place::{Place, why};
 use crate::report::{self, Code, Failure};
 use crate::units::manifest::{self, File, Step, What};
 
-/// Shows what generating would change in a directory
+/// Show what generating units would change in a directory
 ///
-/// A unified diff; exit 1 if there is one, like diff.
+/// Prints a unified diff and, like diff, exits 1 if there are differences.
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
     asked: Asked,
-    /// Where the units are
+    /// Directory of the units
     #[arg(short, long, value_name = "DIR")]
     output: PathBuf,
 }

@@ -6,16 +6,16 @@ use crate::os;
 use crate::plan::Identity;
 use crate::report::{Code, Failure};
 
-/// Makes directories that are not there
+/// Create missing directories
 #[derive(clap::Args)]
 pub struct Args {
-    /// Whose they become
+    /// User that owns the directories
     #[arg(long)]
     user: Option<String>,
-    /// Default: that of the user
+    /// Group that owns the directories [default: the user's group]
     #[arg(long)]
     group: Option<String>,
-    /// What is to be there
+    /// Directories to create
     #[arg(required = true, value_name = "DIRECTORY")]
     directories: Vec<PathBuf>,
 }
@@ -24,6 +24,6 @@ pub struct Args {
 pub fn run(args: &Args) -> Result<Code, Failure> {
     let identity = Identity { user: args.user.clone(), group: args.group.clone(), ..Identity::default() };
     let made = os::make_directories(&args.directories, &identity);
-    made.map_err(|error| Failure::new(Code::Failed, format!("cannot make all directories: {error}")))?;
+    made.map_err(|error| Failure::new(Code::Failed, format!("cannot create all directories: {error}")))?;
     Ok(Code::Done)
 }

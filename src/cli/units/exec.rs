@@ -10,22 +10,22 @@ use crate::os::sidecar::CANNOT_EXECUTE;
 use crate::report::{Code, Failure, say};
 use crate::units::read::quoting;
 
-/// Becomes a command, with its variables filled in as systemd does
+/// Execute a command, expanding variables as systemd does
 ///
-/// A word $NAME becomes the words of that variable's value, quotes obeyed, and
-/// ${NAME} the value in place; $$ is a dollar. For trees of `woodward units import`.
+/// An argument $NAME is split into words, respecting quotes. ${NAME} is replaced in
+/// place, and $$ is a dollar sign. Trees from `woodward units import` use this command.
 #[derive(clap::Args)]
 pub struct Args {
-    /// NAME has this value unless it is set
+    /// Set NAME unless it is already set
     #[arg(long, value_name = "NAME=VALUE")]
     default: Vec<OsString>,
-    /// NAME has this value
+    /// Set NAME
     #[arg(long, value_name = "NAME=VALUE")]
     set: Vec<OsString>,
-    /// NAME is not set; with a value, if it has that one
+    /// Unset NAME; with a value, only if it has that value
     #[arg(long, value_name = "NAME[=VALUE]")]
     unset: Vec<OsString>,
-    /// The name under which the program runs, as behind `@` in a unit
+    /// Set the program's `argv[0]`, like `@` in a unit
     #[arg(long, value_name = "NAME")]
     name: Option<OsString>,
     /// Program and arguments
@@ -37,7 +37,7 @@ pub struct Args {
 pub fn run(args: &Args) -> Result<Code, Failure> {
     let environment = environment(args)?;
     let value = |name: &str| Ok::<_, Infallible>(environment.get(name).cloned());
-    let (program, rest) = args.command.split_first().ok_or_else(|| Failure::usage("no command"))?;
+    let (program, rest) = args.command.split_first().ok_or_else(|| Failure::usage("no command was given"))?;
     let name = args.name.as_ref().unwrap_or(program);
     let mut argv = vec![c_string(&text(name))?];
     for word in rest {
@@ -83,5 +83,6 @@ fn text(bytes: &(impl AsRef<std::ffi::OsStr> + ?Sized)) -> String {
 fn c_string(text: &str) -> Result<CString, Failure> {
     let bytes: Vec<u8> = text.chars().filter_map(|c| u8::try_from(u32::from(c)).ok()).collect();
     let shown = OsString::from_vec(bytes.clone());
-    CString::new(bytes).map_err(|_| Failure::usage(format!("cannot pass {}: a NUL in it", shown.display())))
+    CString::new(bytes)
+        .map_err(|_| Failure::usage(format!("cannot pass {}: it contains a NUL character", shown.display())))
 }

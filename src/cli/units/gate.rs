@@ -54,10 +54,10 @@ const EXTRA_TIME: Duration = Duration::from_secs(10);
 // No text for the command line: each verb has its own.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Directory of the account of its supervisor
+    /// State directory of the unit's supervisor
     #[arg(value_name = "DIRECTORY")]
     state: PathBuf,
-    /// The unit, and what the tree says of it
+    /// The unit, followed by its settings from the tree
     #[arg(value_name = "WORD", allow_hyphen_values = true)]
     words: Vec<String>,
 }
@@ -127,7 +127,7 @@ pub fn admit(args: &Args) -> ExitCode {
             fail(signals.as_ref())
         }
         Answer::GiveUp => {
-            supervisor.give_up(&format!("{many}, the last of {unit}"));
+            supervisor.give_up(&format!("{many}, most recently of {unit}"));
             fail(signals.as_ref())
         }
     }
@@ -173,7 +173,7 @@ pub fn failed(args: &Args) -> ExitCode {
         top.end();
         top = next;
     }
-    top.give_up(&format!("the first start of {unit} has failed"));
+    top.give_up(&format!("the first start of {unit} failed"));
     ExitCode::SUCCESS
 }
 
@@ -194,7 +194,7 @@ pub fn ended(args: &Args) -> ExitCode {
     if supervisor.look(others.iter().map(String::as_str)).values().any(|look| look.lives) {
         return ExitCode::SUCCESS;
     }
-    say(format_args!("{} ends with {unit}", supervisor.unit));
+    say(format_args!("{} stops because {unit} exited", supervisor.unit));
     if supervisor.above().is_none() {
         supervisor.systemctl(&["stop", "--no-block"], &[&supervisor.unit]);
     } else if supervisor.end() {
@@ -281,7 +281,7 @@ impl Supervisor {
             Ok((file, text)) if text.is_empty() => Some(Book { file, account: Account::default() }),
             Ok((file, text)) => {
                 let account = text.parse().unwrap_or_else(|why| {
-                    say(format_args!("{}: {why}: it begins anew", path.display()));
+                    say(format_args!("{}: {why}; resetting the restart count", path.display()));
                     Account::default()
                 });
                 Some(Book { file, account })
@@ -311,7 +311,7 @@ impl Supervisor {
             return;
         }
         if let Err(error) = fs::write(self.state.join(WHY), why) {
-            say(format_args!("cannot write why: {error}"));
+            say(format_args!("cannot record the reason: {error}"));
         }
         // To a transient supervisor it is a normal exit, as in OTP: it is not restarted.
         let calm = self.property_of(&self.unit, "Restart") == "on-failure";
@@ -444,7 +444,7 @@ impl Book {
             .and_then(|_| self.file.write_all(text.as_bytes()))
             .and_then(|()| self.file.set_len(length));
         if let Err(error) = &written {
-            say(format_args!("cannot write an account: {error}"));
+            say(format_args!("cannot save the restart count: {error}"));
         }
         written.is_ok()
     }

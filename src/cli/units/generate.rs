@@ -9,28 +9,28 @@ use super::summary::Report;
 use crate::report::{self, Code, Failure};
 use crate::units::manifest;
 
-/// Makes systemd units that mean what a tree means
+/// Generate systemd units from a tree
 ///
-/// Where they mean something else, that is said by name on standard error.
-/// Files that a person has written or changed are left alone, and so are
-/// drop-ins; units that the tree no longer has are removed.
+/// Differences in behavior (deviations) are listed by name on standard error.
+/// Manually written or edited files and drop-ins are left unchanged. Units that are
+/// no longer in the tree are removed.
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
     asked: Asked,
-    /// Where the units go [default: standard output]
+    /// Directory for the units [default: standard output]
     #[arg(short, long, value_name = "DIR")]
     output: Option<PathBuf>,
-    /// Print the units, write nothing
+    /// Print the units without writing them
     #[arg(long)]
     dry_run: bool,
-    /// Write nothing; exit 1 if DIR holds anything else
+    /// Write nothing; exit 1 if DIR is out of date
     #[arg(long, requires = "output", conflicts_with = "dry_run")]
     check: bool,
-    /// Also what was changed by hand
+    /// Overwrite manually edited units
     #[arg(long)]
     force: bool,
-    /// The report as an object on standard output
+    /// Print the report as a JSON object
     #[arg(long)]
     json: bool,
 }
@@ -81,9 +81,9 @@ pub fn refused(rendered: &Rendered, strict: bool) -> Option<Failure> {
         return None;
     }
     let names = names.join(",");
-    let message = format!("cannot make units of {} to the letter: {names}", rendered.plan.tree.id);
+    let message = format!("cannot generate exactly equivalent units for {}: {names}", rendered.plan.tree.id);
     Some(
         Failure::new(Code::Config, message)
-            .hint(format!("nothing was written; --mode supervised, or --accept {names}")),
+            .hint(format!("nothing was written; use --mode supervised or --accept {names}")),
     )
 }

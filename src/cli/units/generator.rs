@@ -27,16 +27,16 @@ use crate::units::{self, Mode, Options, Rendering, Scope, Section};
 /// The name it is called by.
 pub const NAME: &str = "woodward-generator";
 
-/// Makes units of all installed trees, called by systemd
+/// Generate units for all installed trees (run by systemd)
 #[derive(clap::Args)]
 pub struct Args {
-    /// Where units of normal priority go
+    /// Directory for units of normal priority
     #[arg(value_name = "NORMAL")]
     pub normal: PathBuf,
-    /// Where those go that come before /etc: none
+    /// Directory for units that override /etc (unused)
     #[arg(value_name = "EARLY")]
     pub early: Option<PathBuf>,
-    /// Where those go that come last: none
+    /// Directory for units of lowest priority (unused)
     #[arg(value_name = "LATE")]
     pub late: Option<PathBuf>,
 }
@@ -44,11 +44,11 @@ pub struct Args {
 /// Does it. 1 if there is a tree without units: systemd notes that, and goes on.
 pub fn run(args: &Args) -> ExitCode {
     let settings = settings::load(&[]).map(|loaded| loaded.settings).unwrap_or_else(|_| {
-        tell("cannot read the settings: woodward settings says why");
+        tell("cannot read the settings; run woodward settings for details");
         settings::Settings::default()
     });
     if is_enabled("woodward.service") {
-        tell("woodward.service runs the trees: no units are made of them");
+        tell("woodward.service runs the trees, so no units are generated for them");
         return Code::Done.into();
     }
     let release = systemctl::release();
@@ -71,10 +71,10 @@ pub fn run(args: &Args) -> ExitCode {
             vars: Vec::new(),
         };
         let made = catch_unwind(AssertUnwindSafe(|| make(&file, &options, &args.normal, &taken)));
-        match made.unwrap_or_else(|_| Err("an error of woodward's own".to_owned())) {
+        match made.unwrap_or_else(|_| Err("internal error in woodward".to_owned())) {
             Ok(names) => taken.extend(names),
             Err(why) => {
-                tell(&format!("cannot make units of {}: {why}", file.display()));
+                tell(&format!("cannot generate units for {}: {why}", file.display()));
                 code = Code::Failed;
             }
         }
@@ -99,12 +99,12 @@ fn make(tree: &Path, options: &Options, dir: &Path, taken: &BTreeSet<String>) ->
     let taken_by_others = shadowed(options.scope, Path::new("/"), dir, &plan.tree.id, names);
     if let Some(path) = taken_by_others.first() {
         return Err(format!(
-            "somebody else has a unit of this name, {}: give the tree another id",
+            "a unit with this name already exists, {}; give the tree another id",
             path.display()
         ));
     }
     if let Some(twice) = files.iter().find(|file| taken.contains(&file.name)) {
-        return Err(format!("another tree has a unit {}", twice.name));
+        return Err(format!("another tree already has the unit {}", twice.name));
     }
     files.iter().try_for_each(|file| write(dir, file)).and_then(|()| link(dir, &rendering)).map_err(
         |error| {

@@ -12,19 +12,19 @@ use crate::report::{self, Code, Failure, say_as_it_is};
 use crate::tree::{self, Files};
 use crate::units::read::import::{self, Imported, UNWRITTEN};
 
-/// Makes a tree of existing units
+/// Convert existing systemd units to a tree
 ///
-/// Says which strategy they really implement and which pitfalls they have.
-/// What a tree has no key for is listed here and in comments of the tree; the
-/// exit status is 0 only if there is none.
+/// Reports the restart strategy that the units implement and their pitfalls.
+/// Settings without an equivalent are listed in the report and as comments in the
+/// tree. The exit status is 0 only if there are none.
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
     named: Named,
-    /// The tree file [default: standard output]
+    /// Tree file to write [default: standard output]
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
-    /// Id of the tree [default: the common part]
+    /// Id of the tree [default: the units' common prefix]
     #[arg(long, value_name = "ID")]
     id: Option<String>,
 }
@@ -36,12 +36,12 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     let Some(imported) = import::import(&graph, args.id.as_deref()) else {
         let templates = import::templates(&graph);
         if let Some(first) = templates.first() {
-            let message = format!("cannot make a tree: {} has no instance", templates.join(", "));
-            let hint = format!("name one: woodward units import {}", first.replacen('@', "@NAME", 1));
+            let message = format!("cannot import the units: {} has no instance", templates.join(", "));
+            let hint = format!("name an instance: woodward units import {}", first.replacen('@', "@NAME", 1));
             return Err(Failure::new(Code::Config, message).hint(hint));
         }
-        return Err(Failure::new(Code::Config, "cannot make a tree: there is no service among these units")
-            .hint("a target is followed to the services that it wants"));
+        return Err(Failure::new(Code::Config, "cannot import the units: none of them is a service")
+            .hint("name a service, or a target that wants services"));
     };
     let doubts = check(&imported.text)?;
     match &args.output {
@@ -59,8 +59,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
 fn check(text: &str) -> Result<String, Failure> {
     let unwritten = format!("command = {UNWRITTEN}");
     let text = text.replace(&unwritten, "command = [\"/bin/true\"]");
-    let failed =
-        |why: String| Failure::new(Code::Failed, format!("cannot make a tree of these units: {why}"));
+    let failed = |why: String| Failure::new(Code::Failed, format!("cannot import the units: {why}"));
     let file = Path::new("tree.toml");
     let options = tree::Options { files: Files::of(file, &text), ..tree::Options::of_this_process() };
     match tree::load(file, &options) {
@@ -99,7 +98,7 @@ fn findings(imported: &Imported) -> String {
     }
     let unwritten = imported.text.matches(&format!("command = {UNWRITTEN}")).count();
     if unwritten > 0 {
-        out += &format!("{unwritten} command(s) to be written by hand: until then the tree does not start\n");
+        out += &format!("{unwritten} command(s) must be written manually before the tree can start\n");
     }
     let left = match imported.left.len() {
         0 => "everything was carried over".to_owned(),

@@ -13,29 +13,28 @@ use crate::report::{self, Code, Failure};
 use crate::units::manifest::{self, Step, What};
 use crate::units::{Section, Unit};
 
-/// Puts a tree's units where systemd looks for them
+/// Install a tree's units in systemd's unit directory
 ///
-/// Into /etc/systemd/system, or ~/.config/systemd/user with --user-scope.
-/// Whether the tree starts at boot is the host's decision: its presets are
-/// applied (systemd.preset(5)), and `systemctl enable` overrides them. Units
-/// that the tree no longer has are stopped and removed; those that have changed
-/// go on as they are until they are restarted.
+/// The directory is /etc/systemd/system, or ~/.config/systemd/user with --user-scope.
+/// The host's presets (systemd.preset(5)) decide whether the tree starts at boot, and
+/// `systemctl enable` overrides them. Units that are no longer in the tree are
+/// stopped and removed. Changed units keep running until they are restarted.
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
     asked: Asked,
-    /// Start the tree, too
+    /// Also start the tree
     #[arg(long, conflicts_with = "root")]
     now: bool,
-    /// Into the host that lies below this directory
+    /// Install below this root directory
     #[arg(long, value_name = "ROOT")]
     root: Option<PathBuf>,
-    /// Also what was changed by hand
+    /// Overwrite manually edited units
     #[arg(long)]
     force: bool,
     #[command(flatten)]
     timeout: Timeout,
-    /// The report as an object on standard output
+    /// Print the report as a JSON object
     #[arg(long)]
     json: bool,
 }
@@ -49,8 +48,8 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     let dir = manager.directory()?;
     if args.now && !manager.runs() {
         let failure =
-            Failure::new(Code::Failed, format!("cannot start {}: systemd does not run", report.tree));
-        return Err(failure.hint("nothing was written; without --now the units are only put in place"));
+            Failure::new(Code::Failed, format!("cannot start {}: systemd is not running", report.tree));
+        return Err(failure.hint("nothing was written; omit --now to only install the units"));
     }
     if let Some(refused) = refused(&rendered, args.asked.strict) {
         report.tell(&rendered, args.json)?;
@@ -63,7 +62,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         let failure = Failure::usage(format!("cannot start {template}: it is a template"));
         let instance = template.replace("@.", "@INSTANCE.");
         return Err(
-            failure.hint(format!("nothing was written; without --now, then systemctl start {instance}"))
+            failure.hint(format!("nothing was written; omit --now, then run systemctl start {instance}"))
         );
     }
     let files = manifest::files(&rendered.plan, &rendered.options, &rendered.rendering);
@@ -106,7 +105,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         report::print(&outcome(&manager, &entries));
         templates.iter().for_each(|template| {
             let instance = template.replace("@.", "@INSTANCE.");
-            report::print(&format!("{template}: a template: systemctl enable --now {instance}\n"));
+            report::print(&format!("{template} is a template; run systemctl enable --now {instance}\n"));
         });
     }
     Ok(Code::Done)
@@ -123,10 +122,9 @@ pub fn free(rendered: &Rendered, root: Option<&Path>, dir: &Path, steps: &[Step]
     }
     let one = |path: &PathBuf| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        format!("cannot install {name}: somebody else has a unit of this name, {}", path.display())
+        format!("cannot install {name}: a unit with this name already exists, {}", path.display())
     };
-    let hint =
-        format!("nothing was written; --prefix NAME- calls the units of the tree NAME-{tree} and so on");
+    let hint = format!("nothing was written; use --prefix NAME- to name the units NAME-{tree} and so on");
     let lines: Vec<String> = taken.iter().map(one).collect();
     Err(Failure::new(Code::Failed, lines.join("\n")).hint(hint))
 }
@@ -168,7 +166,7 @@ fn outcome(manager: &Manager, entries: &[&str]) -> String {
     for unit in entries {
         // Both end with 1 where the answer is no.
         let enabled = manager.tell(&["is-enabled"], [*unit]).is_ok();
-        let enabled = if enabled { "enabled" } else { "not enabled: systemctl enable, or a preset" };
+        let enabled = if enabled { "enabled" } else { "not enabled; use systemctl enable or a preset" };
         let active = manager.runs() && manager.tell(&["is-active"], [*unit]).is_ok();
         out += &format!("{unit}: {enabled}{}\n", if active { "; running" } else { "" });
     }

@@ -9,25 +9,25 @@ use super::search_path::Named;
 use crate::report::{self, Code, Failure};
 use crate::units::read::lint::{self, Finding, Level};
 
-/// Says what existing units do at faults that nobody wants
+/// Check systemd units for common mistakes
 ///
-/// Each finding has a name, a place, what happens on which event, and a remedy.
-/// Errors: systemd ignores or refuses it. Warnings: something stays dead or is
-/// lost. Notes: it works, but not as it looks.
+/// Each finding has a name, a location, its effect and a fix. An error means that
+/// systemd ignores or rejects something. A warning means that a service stays down
+/// or something is lost. A note means that the unit works, but not as it appears to.
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
     named: Named,
-    /// Warnings count as errors: exit 78
+    /// Treat warnings as errors (exit 78)
     #[arg(long)]
     strict: bool,
-    /// Pitfalls that are agreed to, by name
+    /// Ignore these pitfalls, by name
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = pitfall)]
     accept: Vec<&'static str>,
-    /// Findings as an array of objects
+    /// Print the findings as a JSON array
     #[arg(long)]
     json: bool,
-    /// List all pitfalls and what they mean
+    /// List and describe all pitfalls
     #[arg(long)]
     pitfalls: bool,
 }
@@ -113,7 +113,8 @@ fn pitfalls() -> String {
 }
 
 fn pitfall(text: &str) -> Result<&'static str, String> {
-    let names =
-        || format!("one of {}", lint::all().map(|pitfall| pitfall.name).collect::<Vec<_>>().join(", "));
+    let names = || {
+        format!("expected one of {}", lint::all().map(|pitfall| pitfall.name).collect::<Vec<_>>().join(", "))
+    };
     lint::all().map(|pitfall| pitfall.name).find(|name| *name == text).ok_or_else(names)
 }

@@ -33,7 +33,7 @@ use clap::Subcommand;
 
 use crate::report;
 
-/// Turns trees into systemd units
+/// Convert trees to systemd units and back
 #[derive(clap::Args)]
 pub struct Args {
     #[command(subcommand)]
@@ -59,19 +59,19 @@ enum Verb {
     Package(Box<package::Args>),
     #[command(hide = true)]
     Switch(switch::Args),
-    /// Whether a unit starts: its ExecCondition=
+    /// Decide whether a unit may start (ExecCondition=)
     #[command(hide = true)]
     Admit(gate::Args),
-    /// A unit has been ready: its ExecStartPost=
+    /// Record that a unit became ready (ExecStartPost=)
     #[command(hide = true)]
     Up(gate::Args),
-    /// A unit has ended: whether its first start has failed
+    /// Check whether a stopped unit failed its first start
     #[command(hide = true)]
     Failed(gate::Args),
-    /// A unit has ended: whether more ends with it
+    /// Check whether a unit's exit also stops its supervisor
     #[command(hide = true)]
     Ended(gate::Args),
-    /// An anchor has ended: whether something is left below it
+    /// Stop the units that are left below a stopped anchor
     #[command(hide = true)]
     Close(gate::Args),
 }

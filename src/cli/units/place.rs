@@ -13,7 +13,7 @@ use crate::tree;
 use crate::units::manifest::{self, File, Found, HandsOff, Manifest, Step, What};
 
 /// What helps when the manifest is lost.
-pub const ANEW: &str = "`woodward units install TREE`, for each tree, lists them anew";
+pub const ANEW: &str = "run `woodward units install TREE` for each tree to list its units again";
 
 /// A directory with units, ours and others'. One process at a time changes it.
 pub struct Place {
@@ -179,9 +179,9 @@ pub fn agreed(dir: &Path, steps: &[Step], force: bool) -> Result<(), Failure> {
         return Ok(());
     }
     let hint = if yields {
-        "nothing was written; changes belong into drop-ins; --force takes these files"
+        "nothing was written; move your changes to drop-ins, or use --force to discard them"
     } else {
-        "nothing was written; --prefix gives the units other names"
+        "nothing was written; use --prefix to give the units other names"
     };
     Err(Failure::new(Code::Failed, lines.join("\n")).hint(hint))
 }
@@ -190,7 +190,7 @@ pub fn agreed(dir: &Path, steps: &[Step], force: bool) -> Result<(), Failure> {
 pub fn why(hands_off: &HandsOff) -> String {
     match hands_off {
         HandsOff::Stranger(what) => what.clone(),
-        HandsOff::ByHand => "it was changed by hand".to_owned(),
+        HandsOff::ByHand => "it was edited manually".to_owned(),
         HandsOff::OfTree(tree) => format!("it belongs to the tree {tree}"),
     }
 }
@@ -198,7 +198,7 @@ pub fn why(hands_off: &HandsOff) -> String {
 /// Waits for whoever changes it now, who may have services to wait for.
 fn locked(lock: fs::File, dir: &Path) -> io::Result<fs::File> {
     if lock.try_lock().is_err() {
-        say(format_args!("waits until another woodward has changed {}", dir.display()));
+        say(format_args!("waiting for another woodward process to finish changing {}", dir.display()));
         lock.lock()?;
     }
     Ok(lock)
@@ -211,7 +211,7 @@ fn manifest(dir: &Path) -> Result<Manifest, Failure> {
         Err(error) => Err(cannot("read", &path, &error)),
         Ok(text) => Manifest::read(&text).map_err(|error| {
             Failure::new(Code::Failed, format!("cannot read {}: {error}", path.display()))
-                .hint(format!("it lists which files are woodward's; once it is removed, {ANEW}"))
+                .hint(format!("this file lists woodward's units; remove it, then {ANEW}"))
         }),
     }
 }
@@ -228,7 +228,7 @@ fn found(path: &Path) -> io::Result<Found> {
         }));
     }
     if !about.is_file() {
-        return Ok(Found::NoFile("no file".to_owned()));
+        return Ok(Found::NoFile("not a regular file".to_owned()));
     }
     let text = String::from_utf8(fs::read(path)?).ok();
     Ok(Found::File { text, mode: about.mode() & 0o7777 })

@@ -10,22 +10,22 @@ use crate::cli::wait::{Timeout, Wait};
 use crate::report::{self, Code, Failure};
 use crate::units::{Scope, manifest};
 
-/// Stops a tree and removes its units
+/// Stop a tree and remove its units
 ///
-/// What a person has changed is not removed, and nothing is stopped then.
-/// Drop-ins stay.
+/// If a unit was edited manually, nothing is stopped or removed unless you pass
+/// --force. Drop-ins are kept.
 #[derive(clap::Args)]
 pub struct Args {
     /// Tree file, or the id of a tree
     #[arg(value_name = "TREE")]
     tree: PathBuf,
-    /// Units of systemctl --user
+    /// Remove units of systemctl --user
     #[arg(long)]
     user_scope: bool,
-    /// Of the host that lies below this directory
+    /// Remove the units below this root directory
     #[arg(long, value_name = "ROOT")]
     root: Option<PathBuf>,
-    /// Remove what was changed by hand too
+    /// Also remove manually edited units
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -80,7 +80,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     }
     let mut out = format!("{}: {} removed\n", dir.display(), steps.len());
     for name in names.iter().filter(|name| dir.join(format!("{name}.d")).is_dir()) {
-        out += &format!("{}/{name}.d stays: drop-ins are yours\n", dir.display());
+        out += &format!("{}/{name}.d was kept: woodward does not remove drop-ins\n", dir.display());
     }
     report::print(&out);
     Ok(Code::Done)
@@ -102,11 +102,11 @@ pub(super) fn slices_of<'t>(units: impl IntoIterator<Item = &'t str>) -> Vec<Str
 }
 
 fn unknown(place: &Place, id: &str, dir: &Path) -> Failure {
-    let failure = Failure::usage(format!("cannot remove {id}: no units of it in {}", dir.display()));
+    let failure = Failure::usage(format!("cannot remove {id}: it has no units in {}", dir.display()));
     if let Some(unit) = place.unlisted(id) {
-        let hint = format!("{unit} is one, but {} does not list it; {ANEW}", manifest::FILE);
+        let hint = format!("{unit} belongs to the tree, but {} does not list it; {ANEW}", manifest::FILE);
         return failure.hint(hint);
     }
     let trees: Vec<&str> = place.manifest().trees.keys().map(String::as_str).collect();
-    if trees.is_empty() { failure } else { failure.hint(format!("there are {}", trees.join(", "))) }
+    if trees.is_empty() { failure } else { failure.hint(format!("installed trees: {}", trees.join(", "))) }
 }

@@ -67,13 +67,13 @@ fn directories(scope: Scope, set: impl Fn(&str) -> Option<PathBuf>) -> Vec<PathB
 /// Which units, and who reads them.
 #[derive(clap::Args)]
 pub struct Named {
-    /// Unit files, directories of them, or names of units of this host
+    /// Unit files, directories, or names of units on this host
     #[arg(value_name = "UNIT")]
     units: Vec<PathBuf>,
-    /// Release that reads them [default: the host's]
+    /// Target systemd release [default: this host's]
     #[arg(long, value_name = "RELEASE")]
     systemd: Option<Release>,
-    /// Units of systemctl --user
+    /// Read units of systemctl --user
     #[arg(long)]
     user_scope: bool,
     /// Word for word, for who compares files
@@ -98,8 +98,8 @@ impl Named {
         let mut directories = directories(self.scope(), set);
         directories.retain(|path| path.is_dir());
         if self.units.is_empty() {
-            return Err(Failure::usage("cannot read units: none is named")
-                .hint("files, directories, or names of units"));
+            return Err(Failure::usage("cannot read units: none were given")
+                .hint("give unit files, directories or unit names"));
         }
         let (mut search_path, mut asked, mut seen) = (SearchPath::default(), Vec::new(), BTreeSet::new());
         for unit in &self.units {
@@ -110,7 +110,7 @@ impl Named {
                 let names: Vec<String> =
                     at.map(|at| search_path.units(at).map(str::to_owned).collect()).unwrap_or_default();
                 if names.is_empty() {
-                    return Err(failure(&text, "no unit file in this directory"));
+                    return Err(failure(&text, "the directory contains no unit files"));
                 }
                 asked.extend(names);
             } else if text.contains('/') || metadata.is_ok() {
@@ -122,8 +122,8 @@ impl Named {
                     metadata.map_err(|error| failure(&text, error))?;
                 }
                 if !keys::is_kind(&Name::of(&name).kind) {
-                    return Err(failure(&text, "its name does not end like a unit's").hint(
-                        "`.service`, `.socket`, `.target`, `.timer`, `.path`, `.mount`, `.slice` and the like",
+                    return Err(failure(&text, "its name has no unit suffix").hint(
+                        "use a suffix such as `.service`, `.socket`, `.target`, `.timer`, `.path`, `.mount` or `.slice`",
                     ));
                 }
                 let parent = unit.parent().filter(|parent| !parent.as_os_str().is_empty());

@@ -225,15 +225,15 @@ impl Report {
         }
         for Misfit { unit, key, value } in &self.misfits {
             let what = if key.is_empty() { value.clone() } else { format!("{key}={value}") };
-            out += &lines(&format!("{unit}: no template gives it: {what}"), 2);
+            out += &lines(&format!("{unit}: does not fit the template: {what}"), 2);
         }
         if let Some(files) = self.files.as_ref().filter(|files| files.written) {
             let Files { directory, new, changed, removed, same, drop_ins, .. } = files;
             let [new, changed, removed] = [new, changed, removed].map(Vec::len);
             out +=
-                &format!("{directory}: {new} new, {changed} changed, {removed} removed, {same} as before\n");
+                &format!("{directory}: {new} new, {changed} changed, {removed} removed, {same} unchanged\n");
             for name in drop_ins {
-                out += &format!("{directory}/{name} stays: drop-ins are yours\n");
+                out += &format!("{directory}/{name} was kept: woodward does not remove drop-ins\n");
             }
         }
         out

@@ -11,13 +11,13 @@ use crate::report::{Code, Failure};
 use crate::units::Scope;
 use crate::units::forecast::{Model, foresee};
 
-/// Makes what runs that of the units of an upgraded package
+/// Apply the units of an upgraded package to the running services
 #[derive(clap::Args)]
 pub struct Args {
-    /// Directory with the units as they were
+    /// Directory with the previous units
     #[arg(value_name = "DIRECTORY")]
     before: PathBuf,
-    /// Names of those that there are now
+    /// Names of the current units
     #[arg(value_name = "UNIT")]
     units: Vec<String>,
 }

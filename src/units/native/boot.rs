@@ -21,7 +21,7 @@ pub fn lines(layout: &Layout<'_>, at: At, options: &Options, unit: &mut Unit) {
         return;
     }
     let above = &layout.places[parent];
-    let rule = "it has been ready in this incarnation: what follows is no first start";
+    let rule = "records that the service was ready, so that later starts do not count as its first";
     let command = gate::verb("up", above, &format!("%n {UP}"), options);
     unit.set(Section::Service, "ExecStartPost", command, "initial_start", rule);
     let mut words = vec!["%n".to_owned()];
@@ -30,7 +30,7 @@ pub fn lines(layout: &Layout<'_>, at: At, options: &Options, unit: &mut Unit) {
         words.push(layout.places[above].state());
         below = above;
     }
-    let rule = "a failed first start takes back what has started before";
+    let rule = "a failed first start stops the services that started before it";
     let command = gate::verb("failed", above, &words.join(" "), options);
     unit.set(Section::Service, "ExecStopPost", command, "initial_start", rule);
 }

@@ -14,43 +14,50 @@ pub fn of(layout: &Layout<'_>, at: At, options: &Options) -> Vec<Deviates> {
     if let What::Supervisor(supervisor) = layout.places[at].what {
         of_supervisor(layout, at, supervisor, &mut says);
         if supervisor.exhausted == Exhausted::Reboot && options.scope == Scope::User {
-            says(Deviation::UserManager, "`exhausted`: it stops, and the machine goes on".to_owned());
+            says(
+                Deviation::UserManager,
+                "`exhausted`: the tree stops, and the host keeps running".to_owned(),
+            );
         }
     }
     if let What::Worker(worker) = layout.places[at].what
         && worker.essential
     {
-        says(Deviation::NoExitStatus, "its end stops the tree, its status ends nothing".to_owned());
+        says(
+            Deviation::NoExitStatus,
+            "its exit stops the tree, but its exit status is not passed on".to_owned(),
+        );
     }
     if layout.is_template(at) && super::gate::backoff(&layout.places[at]).is_some() {
-        says(Deviation::DelayIsFixed, "its instances restart at once".to_owned());
+        says(Deviation::DelayIsFixed, "its instances restart without backoff".to_owned());
     }
     match layout.above(at) {
         // Of the whole tree it is said once.
         None => {
-            let text = "systemctl stop of a child lasts until a supervisor above it starts again";
+            let text = "a child stopped with systemctl starts again when a supervisor above it restarts";
             says(Deviation::StopDoesNotLast, text.to_owned());
-            let text = "systemctl start of a supervisor starts what is down below it, also if it runs itself";
+            let text =
+                "systemctl start of a supervisor starts its stopped children, even if it is already running";
             says(Deviation::StartReachesBelow, text.to_owned());
         }
         // `PartOf=` follows a restart and a stop alike.
         Some(_) => {
             let along = layout.units(layout.dragged(at));
             if !along.is_empty() && has_account(layout, at) {
-                let text = format!("the crash that parks it restarts {along} once more");
+                let text = format!("the crash that parks it also restarts {along} one last time");
                 says(Deviation::ParkingRestartsTheGroup, text);
             }
             if !along.is_empty() {
-                says(Deviation::StopTakesAlong, format!("systemctl stop of it stops {along} too"));
+                says(Deviation::StopTakesAlong, format!("stopping it with systemctl also stops {along}"));
             }
             if parks(layout, at)
                 && layout.above(at).is_some_and(|(_, above)| layout.places[at].is_significant(above))
             {
-                let text = "once parked, it counts for auto_shutdown as if it still ran";
+                let text = "once parked, it still counts as running for auto_shutdown";
                 says(Deviation::ParkingIsNoEnd, text.to_owned());
             }
             if parks(layout, at) {
-                let text = "once parked, it starts again when a supervisor above it does";
+                let text = "once parked, it starts again when a supervisor above it restarts";
                 says(Deviation::ParkingDoesNotLast, text.to_owned());
             }
         }
@@ -71,16 +78,18 @@ fn of_supervisor(
     };
     match shutdown {
         Shutdown::Infinity => {}
-        Shutdown::BrutalKill => says(Deviation::NoDeadline, "what is below it is asked to stop".to_owned()),
+        Shutdown::BrutalKill => {
+            says(Deviation::NoDeadline, "its children are stopped gracefully instead of killed".to_owned())
+        }
         Shutdown::Time(time) => {
-            let text = format!("what is below it may take longer than {} to stop", escape::time(time));
+            let text = format!("its children may take longer than {} to stop", escape::time(time));
             says(Deviation::NoDeadline, text);
         }
     }
     if supervisor.exhausted == Exhausted::Failover {
-        says(Deviation::NoFailover, "it stops here and starts nowhere else".to_owned());
+        says(Deviation::NoFailover, "it stops on this node and does not move to another".to_owned());
     } else if place.parent.is_none() && layout.is_group {
-        let text = "it starts on each node that has its units, on several at once, whatever the cluster says";
+        let text = "it starts on every node that has its units, possibly on several at once, regardless of the cluster";
         says(Deviation::NoFailover, text.to_owned());
     }
 }

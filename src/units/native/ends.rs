@@ -27,13 +27,13 @@ pub fn lines(layout: &Layout<'_>, at: At, options: &Options, unit: &mut Unit) {
             .filter(|&other| other != at && layout.places[other].is_significant(supervisor))
             .filter(|_| supervisor.auto_shutdown == AutoShutdown::AllSignificant)
             .collect();
-        let rule = "the end of a significant child that is not restarted ends its supervisor";
+        let rule = "a significant child that exits and is not restarted stops its supervisor";
         line(parent, &others, "auto_shutdown", rule);
     }
     if let What::Worker(worker) = place.what
         && worker.essential
     {
-        line(0, &[], "essential", "its final end stops the tree");
+        line(0, &[], "essential", "the tree stops when this service exits and is not restarted");
     }
 }
 

@@ -22,15 +22,14 @@ pub const GAVE_UP: &str = "SIGUSR1";
 pub fn of_child(layout: &Layout<'_>, at: At, options: &Options, unit: &mut Unit) {
     let Some((parent, supervisor)) = layout.above(at) else { return };
     let above = &layout.places[parent];
-    let rule = "it does not start while its supervisor is down, and says so";
+    let rule = "the unit does not start while its supervisor is down, and logs the reason";
     unit.set(Section::Unit, "Requisite", above.unit.clone(), "", rule);
     let terms = terms(layout, at, supervisor);
     let command = verb("admit", above, &format!("%n {terms}"), options);
-    let rule =
-        "more restarts than intensity within period: its supervisor gives up; and the back-off is waited for";
+    let rule = "enforces the supervisor's restart limit (intensity within period) and waits for the backoff";
     unit.set(Section::Service, "ExecCondition", command, "intensity", rule);
     if unit.values(Section::Service, "NotifyAccess").next().is_none() {
-        let rule = "who is asked says how long the start is put off, and why it fails";
+        let rule = "lets the start condition report how long the start is delayed and why it fails";
         unit.set(Section::Service, "NotifyAccess", "exec", "", rule);
     }
 }
@@ -43,11 +42,11 @@ pub fn of_anchor(place: &Place<'_>, supervisor: &Supervisor, options: &Options, 
     words.extend(reboots.then(|| "reboot".to_owned()));
     words.extend(supervisor.retry_after.map(|time| format!("retry={}ms", time.as_millis())));
     let command = verb("close", place, &words.join(" "), options);
-    let rule = "has it given up, what is left below it stops, in reverse order";
+    let rule = "when the supervisor gives up, its remaining children stop in reverse order";
     unit.set(Section::Service, "ExecStopPost", command, "exhausted", rule);
-    unit.set(Section::Service, "TimeoutStopSec", "infinity", "", "each child below it has its own time");
+    unit.set(Section::Service, "TimeoutStopSec", "infinity", "", "each child has its own timeout");
     if place.parent.is_none() || supervisor.exhausted == Exhausted::Park {
-        let rule = "it has given up, and stays down until somebody starts it";
+        let rule = "a supervisor that gave up stays down until an operator starts it";
         unit.set(Section::Service, "RestartPreventExitStatus", GAVE_UP, "exhausted", rule);
     }
 }

@@ -9,8 +9,8 @@ pub fn description(unit: &mut Unit, text: &str, options: &Options) {
         "Description",
         crate::units::escape::text(text),
         "description",
-        "what people see in status and journal",
+        "shown by systemctl status and in the journal",
     );
     let source = crate::units::escape::specifiers(&options.source.to_string_lossy());
-    unit.set(Section::Unit, "SourcePath", source, "", "the file that it comes from");
+    unit.set(Section::Unit, "SourcePath", source, "", "the tree file that the unit was generated from");
 }

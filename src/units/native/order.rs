@@ -37,18 +37,18 @@ pub fn lines(layout: &Layout<'_>, at: At, unit: &mut Unit) {
     }
     if !before.is_empty() {
         let (key, rule) = match layout.above(at).map(|(_, supervisor)| supervisor.order) {
-            Some(Order::Dependencies) => (
-                "after",
-                "behind what it is after, directly or not, and behind what its supervisor is behind",
-            ),
-            _ => ("", "one after the other, in the order of the tree; the stop is the reverse"),
+            Some(Order::Dependencies) => {
+                ("after", "starts after its own direct and indirect dependencies and those of its supervisor")
+            }
+            _ => ("", "children start in the order of the tree and stop in reverse order"),
         };
         unit.set(Section::Unit, "After", before.join(" "), key, rule);
     }
     if layout.is_template(at) {
         let later = later(layout, at);
         if !later.is_empty() {
-            let rule = "instances have no names beforehand, so they say themselves who is behind them";
+            let rule =
+                "instance names are not known in advance, so each instance lists the units that follow it";
             unit.set(Section::Unit, "Before", layout.units(later), "", rule);
         }
     }
@@ -65,11 +65,16 @@ pub fn targets(layout: &Layout<'_>, at: At, options: &Options) -> Vec<Unit> {
     for (n, row) in rows.iter().enumerate().take(rows.len().saturating_sub(1)) {
         let Some(&first) = row.first() else { continue };
         let Some(&next) = rows[n + 1].first() else { continue };
-        let mut unit =
-            target(layout, at, &row_name(layout, at, n), "a part of its list has started", options);
+        let mut unit = target(
+            layout,
+            at,
+            &row_name(layout, at, n),
+            "marks that a part of the list has started",
+            options,
+        );
         let mut behind = elders(layout, first);
         behind.extend(row.iter().flat_map(|&child| whole(layout, child)));
-        let rule = "behind a row of the list, and the row before";
+        let rule = "starts after one row of the list and after the previous row";
         unit.set(Section::Unit, "After", behind.join(" "), "", rule);
         let mut drags = layout.drags(next);
         if supervisor.strategy == Strategy::OneForAll {
@@ -82,9 +87,9 @@ pub fn targets(layout: &Layout<'_>, at: At, options: &Options) -> Vec<Unit> {
         return units;
     }
     let name = format!("{}.target", place.stem);
-    let mut unit = target(layout, at, &name, "all below it has started", options);
+    let mut unit = target(layout, at, &name, "marks that all children have started", options);
     if place.parent.is_none() {
-        let rule = "to start it is to start the tree, and to wait until all is up";
+        let rule = "starting the target starts the tree and waits until all of it is up";
         unit.set(Section::Unit, "Requires", place.unit.clone(), "", rule);
     }
     let mut behind = vec![place.unit.clone()];
@@ -95,7 +100,7 @@ pub fn targets(layout: &Layout<'_>, at: At, options: &Options) -> Vec<Unit> {
         }
         _ => behind.extend(place.children.iter().flat_map(|&child| whole(layout, child))),
     }
-    unit.set(Section::Unit, "After", behind.join(" "), "", "behind everything below the supervisor");
+    unit.set(Section::Unit, "After", behind.join(" "), "", "starts after everything below the supervisor");
     part_of(layout, &above, &[], &mut unit);
     units.push(unit);
     units
@@ -109,7 +114,7 @@ fn target(layout: &Layout<'_>, at: At, name: &str, text: &str, options: &Options
 }
 
 fn part_of(layout: &Layout<'_>, above: &[At], drags: &[At], unit: &mut Unit) {
-    let rule = "it has a job whenever what it stands for has one";
+    let rule = "has a job whenever the units that it represents have one";
     unit.set(Section::Unit, "PartOf", layout.units(above.iter().copied()), "", rule);
     if !drags.is_empty() {
         unit.set(Section::Unit, "PartOf", layout.units(drags.iter().copied()), "strategy", rule);

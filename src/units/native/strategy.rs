@@ -18,7 +18,7 @@ pub fn lines(layout: &Layout<'_>, at: At, unit: &mut Unit) {
     let drags = layout.drags(at);
     if place.parent.is_none() {
         let target = format!("{}.target", place.stem);
-        unit.set(Section::Unit, "PartOf", target, "", "to stop its target is to stop the tree");
+        unit.set(Section::Unit, "PartOf", target, "", "stopping the target stops the tree");
         return;
     }
     part_of(layout, place, &drags, unit);
@@ -26,7 +26,7 @@ pub fn lines(layout: &Layout<'_>, at: At, unit: &mut Unit) {
 
 fn part_of(layout: &Layout<'_>, place: &Place<'_>, drags: &[At], unit: &mut Unit) {
     let above = layout.units(place.ancestors.iter().copied());
-    let rule = "a child goes down and up with every supervisor above it";
+    let rule = "a child stops and restarts with every supervisor above it";
     unit.set(Section::Unit, "PartOf", above, "", rule);
     if !drags.is_empty() {
         let siblings = layout.units(drags.iter().copied());
@@ -35,7 +35,7 @@ fn part_of(layout: &Layout<'_>, place: &Place<'_>, drags: &[At], unit: &mut Unit
             "PartOf",
             siblings,
             "strategy",
-            "it goes down and up with the siblings whose crash restarts it",
+            "stops and restarts with the siblings whose crash also restarts it",
         );
     }
 }

@@ -31,28 +31,28 @@ pub fn anchor(layout: &Layout<'_>, at: At, supervisor: &Supervisor, options: &Op
     }
     let targets = super::order::names(layout, at);
     if !targets.is_empty() {
-        let rule = "what stands for its children in the order is up as long as it is";
+        let rule = "the units that order its children stay active as long as the supervisor does";
         unit.set(Section::Unit, "Wants", targets, "", rule);
     }
     if place.parent.is_none() && options.scope == Scope::System {
-        let rule = "what it starts may need addresses, and keeps them until it has stopped";
+        let rule = "its services may need the network, from their start until they have stopped";
         unit.set(Section::Unit, "After", "network.target", "", rule);
     }
-    unit.set(Section::Service, "Type", "exec", "", "up when its process is there");
+    unit.set(Section::Service, "Type", "exec", "", "active as soon as its process exists");
     unit.set(
         Section::Service,
         "ExecStart",
         "/usr/bin/sleep infinity",
         "",
-        "a process that stands for the supervisor",
+        "a placeholder process that represents the supervisor",
     );
-    unit.set(Section::Service, "Slice", slices::name(&place.path, options), "", "its control group");
+    unit.set(Section::Service, "Slice", slices::name(&place.path, options), "", "the supervisor's cgroup");
     unit.set(
         Section::Service,
         "RuntimeDirectory",
         place.state_below_run(),
         "intensity",
-        "the account of this incarnation, gone with it",
+        "stores the restart count, which is discarded when the supervisor stops",
     );
     if options.scope == Scope::System {
         // No mounts, and a short list of calls: either costs each start some milliseconds. Not only those that a `sleep`
@@ -64,7 +64,7 @@ pub fn anchor(layout: &Layout<'_>, at: At, supervisor: &Supervisor, options: &Op
             ("SystemCallFilter", SLEEPS),
             ("SystemCallErrorNumber", "EPERM"),
         ] {
-            unit.set(Section::Service, key, value, "", "it only sleeps");
+            unit.set(Section::Service, key, value, "", "the placeholder process only sleeps");
         }
     }
     worker::restart(place.child.map_or(Restart::Permanent, |child| child.restart), &mut unit);
@@ -74,7 +74,7 @@ pub fn anchor(layout: &Layout<'_>, at: At, supervisor: &Supervisor, options: &Op
             Scope::System => "multi-user.target",
             Scope::User => "default.target",
         };
-        unit.set(Section::Install, "WantedBy", target, "", "enabled, the tree starts at boot");
+        unit.set(Section::Install, "WantedBy", target, "", "if the unit is enabled, the tree starts at boot");
     }
     unit
 }

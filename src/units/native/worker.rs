@@ -23,7 +23,7 @@ pub fn lines(child: &Child, worker: &Worker, unit: &mut Unit) {
             "RemainAfterExit",
             "yes",
             "kind",
-            "a one-shot that has done its work stays done, and does it again in a group restart",
+            "a finished one-shot stays active, and runs again when its restart group restarts",
         );
     }
     let ends = &worker.ends;
@@ -46,19 +46,19 @@ pub fn lines(child: &Child, worker: &Worker, unit: &mut Unit) {
             "SuccessExitStatus",
             &success,
             "success_exit_status",
-            "normal besides exit 0; and the signal by which it is asked to stop",
+            "statuses that are normal exits besides 0, including the stop signal",
         ),
         (
             "RestartPreventExitStatus",
             &ends.prevent,
             "restart_prevent_exit_status",
-            "no retry can help: it stays down, whatever its type",
+            "a restart cannot help, so the service stays down regardless of its restart type",
         ),
         (
             "RestartForceExitStatus",
             &force,
             "restart",
-            "every signal that is not ours is a crash; and restart_force_exit_status",
+            "any signal other than the stop signal is a crash, as is restart_force_exit_status",
         ),
     ];
     for (key, statuses, tree_key, rule) in lists {
@@ -72,20 +72,20 @@ pub fn lines(child: &Child, worker: &Worker, unit: &mut Unit) {
 /// Writes a restart type. There is no delay here: siblings stop at once, and back-off is waited for elsewhere.
 pub fn restart(restart: Restart, unit: &mut Unit) {
     let (value, rule) = match restart {
-        Restart::Permanent => ("always", "a permanent child is restarted after every end"),
+        Restart::Permanent => ("always", "a permanent child is restarted after every exit"),
         Restart::Transient => ("on-failure", "a transient child is restarted unless it exited normally"),
         Restart::Temporary => ("no", "a temporary child is never restarted"),
     };
     unit.set(Section::Service, "Restart", value, "restart", rule);
     if restart != Restart::Temporary {
-        unit.set(Section::Service, "RestartSec", "0", "", "its group stops at once, not after a delay");
+        unit.set(Section::Service, "RestartSec", "0", "", "its restart group stops at once, without a delay");
     }
     unit.set(
         Section::Unit,
         "StartLimitIntervalSec",
         "0",
         "intensity",
-        "restarts are counted by the meter of the supervisor, not by each unit",
+        "restarts count toward the supervisor's restart limit, not a limit for each unit",
     );
 }
 

@@ -76,9 +76,9 @@ impl Host {
             c => self.specifiers.get(&c).cloned(),
         };
         found.ok_or_else(|| match specifier {
-            'b' => "%b is another one at each boot".to_owned(),
-            'd' => "%d: a tree has no credentials".to_owned(),
-            c => format!("%{c} is known on the host only"),
+            'b' => "%b changes at each boot".to_owned(),
+            'd' => "%d: trees do not support credentials".to_owned(),
+            c => format!("%{c} is known only on the host"),
         })
     }
 }
@@ -101,7 +101,7 @@ mod tests {
         check("%t/%i-%u %%t 100%%", Ok("/run/x-root %t 100%"));
         check("%m %z %", Ok("%i %z %"));
         check("%Y %y", Ok("/etc/systemd/system /etc/systemd/system/a@.service"));
-        check("a%b", Err("%b is another one at each boot"));
-        check("%v", Err("%v is known on the host only"));
+        check("a%b", Err("%b changes at each boot"));
+        check("%v", Err("%v is known only on the host"));
     }
 }

@@ -150,11 +150,11 @@ pub fn check(kind: &str, assignment: &Assignment, release: Release) -> Option<Di
         }
         Wrong::Elsewhere(other) => {
             diagnostic.message = format!("`{key}` is ignored in [{section}]");
-            diagnostic.hint = Some(format!("it belongs into [{other}]"));
+            diagnostic.hint = Some(format!("move it to [{other}]"));
         }
         Wrong::Younger(since) => {
             diagnostic.message = format!("systemd {release} does not know `{key}` and ignores it");
-            diagnostic.hint = Some(format!("systemd {since} brought it"));
+            diagnostic.hint = Some(format!("it was added in systemd {since}"));
         }
         Wrong::Unknown(near) => {
             diagnostic.message = format!("unknown key `{key}` in [{section}]: ignored");

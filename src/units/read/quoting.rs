@@ -99,7 +99,7 @@ pub fn commands(value: &str) -> (Vec<Command>, Vec<Problem>) {
     }
     commands.extend(current);
     for command in commands.iter().filter(|command| command.argv.is_empty()) {
-        let message = "with `@` a second word must follow, the name under which the program runs";
+        let message = "`@` requires a second argument: the name under which the program runs";
         splitter.problems.push(Problem { range: command.range.clone(), message, fatal: true });
     }
     (commands, splitter.problems)
@@ -113,7 +113,7 @@ fn first(word: Word, problems: &mut Vec<Problem>) -> Command {
     let range = word.range.clone();
     let mut wrong = |message| problems.push(Problem { range: range.clone(), message, fatal: true });
     if program.is_empty() {
-        wrong("no program behind the prefix");
+        wrong("the prefix is not followed by a program");
     } else if program.ends_with('/') {
         wrong("the program is a directory");
     } else if program.contains('/') && !program.starts_with(['/', '%']) {
@@ -130,11 +130,13 @@ fn first(word: Word, problems: &mut Vec<Problem>) -> Command {
 /// `NAME=value` of an environment; the problem if it is none.
 pub fn variable(word: &Word) -> Result<(&str, &str), Problem> {
     let fail = |message| Problem { range: word.range.clone(), message, fatal: false };
-    let (name, value) =
-        word.text.split_once('=').ok_or_else(|| fail("no `NAME=value`: systemd ignores this word"))?;
+    let (name, value) = word
+        .text
+        .split_once('=')
+        .ok_or_else(|| fail("not in the form `NAME=value`: systemd ignores this word"))?;
     let starts = name.chars().next().is_some_and(|c| c.is_ascii_alphabetic() || c == '_');
     if !starts || !name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
-        return Err(fail("no name of a variable: systemd ignores this word"));
+        return Err(fail("not a valid variable name: systemd ignores this word"));
     }
     Ok((name, value))
 }
@@ -260,7 +262,7 @@ impl Splitter<'_> {
             self.at += c.len_utf8();
         }
         if let Some((_, open)) = quote {
-            self.fatal(open..self.value.len(), "a quote that is never closed");
+            self.fatal(open..self.value.len(), "unterminated quote");
             return None;
         }
         Some(Word { text: String::from_utf8_lossy(&text).into_owned(), range: start..self.at })
@@ -275,7 +277,7 @@ impl Splitter<'_> {
             u32::from_str_radix(digits, radix).ok().filter(|number| all && *number != 0)
         };
         let Some(c) = rest.chars().next() else {
-            self.fatal(self.at..self.value.len(), "a backslash with nothing behind it");
+            self.fatal(self.at..self.value.len(), "trailing backslash");
             return None;
         };
         let simple = "abfnrtvs\\\"'".find(c).map(|at| b"\x07\x08\x0c\n\r\t\x0b \\\"'"[at]);
@@ -292,7 +294,7 @@ impl Splitter<'_> {
             self.at += 1 + length;
         } else {
             let range = self.at..self.at + 1 + c.len_utf8();
-            let message = "an unknown escape: the backslash stays";
+            let message = "unknown escape sequence: the backslash is kept";
             self.problems.push(Problem { range: range.clone(), message, fatal: false });
             text.extend_from_slice(self.value[range].as_bytes());
             self.at += 1 + c.len_utf8();
@@ -360,11 +362,11 @@ mod tests {
             assert_eq!(problems.iter().map(|p| p.message).collect::<Vec<_>>(), [message], "{value}");
         };
         wrong("bin/a", "the path of the program is not absolute");
-        wrong("-", "no program behind the prefix");
+        wrong("-", "the prefix is not followed by a program");
         wrong("/bin/", "the program is a directory");
-        wrong("@/bin/a", "with `@` a second word must follow, the name under which the program runs");
-        wrong("/bin/a 'b", "a quote that is never closed");
-        wrong(r"/bin/a \q", "an unknown escape: the backslash stays");
+        wrong("@/bin/a", "`@` requires a second argument: the name under which the program runs");
+        wrong("/bin/a 'b", "unterminated quote");
+        wrong(r"/bin/a \q", "unknown escape sequence: the backslash is kept");
     }
 
     #[test]

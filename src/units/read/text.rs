@@ -198,7 +198,7 @@ impl Parser {
             return self.say(Severity::Warning, logical, start, text, "a line that is not UTF-8 is ignored");
         }
         if text.starts_with(".include ") {
-            return self.refuse(logical, start, text, "`.include` is no longer read");
+            return self.refuse(logical, start, text, "`.include` is no longer supported");
         }
         if let Some(header) = text.strip_prefix('[') {
             let Some(section) = header.strip_suffix(']') else {
@@ -206,7 +206,7 @@ impl Parser {
                     logical,
                     start,
                     text,
-                    "a section header without its `]`: the file is refused",
+                    "the section header has no closing `]`: systemd rejects the file",
                 );
             };
             self.ignored = section.starts_with("X-");
@@ -217,7 +217,7 @@ impl Parser {
             return;
         }
         let Some(section) = self.section.clone() else {
-            return self.say(Severity::Warning, logical, start, text, "outside of a section: ignored");
+            return self.say(Severity::Warning, logical, start, text, "a line outside a section is ignored");
         };
         let Some((key, value)) = text.split_once('=') else {
             let message = "a line without `=` is ignored";
@@ -226,7 +226,13 @@ impl Parser {
         let value_start = start + key.len() + 1 + (value.len() - value.trim_start_matches(BLANKS).len());
         let key = key.trim_end_matches(BLANKS);
         if key.is_empty() {
-            return self.say(Severity::Warning, logical, start, text, "no key in front of `=`: ignored");
+            return self.say(
+                Severity::Warning,
+                logical,
+                start,
+                text,
+                "a line without a key before `=` is ignored",
+            );
         }
         let value = value.trim_matches(BLANKS);
         let (line, column) = place(&logical.text, &logical.pieces, value_start);
@@ -244,7 +250,7 @@ impl Parser {
 
     fn blank_behind_backslash(&mut self, logical: &Logical) {
         let text = logical.text.trim_end_matches(BLANKS);
-        let message = "a backslash with a blank behind it does not continue the line";
+        let message = "a backslash followed by whitespace does not continue the line";
         self.say(Severity::Warning, logical, text.len() - 1, "\\", message);
     }
 
@@ -314,18 +320,18 @@ mod tests {
     fn what_systemd_ignores_is_said_with_its_place() {
         expect(
             "A=b\n[Unit]\nword\n=x\n",
-            "a.service:1:1: warning: outside of a section: ignored\n 1 | A=b\n   | ^^^\n\
+            "a.service:1:1: warning: a line outside a section is ignored\n 1 | A=b\n   | ^^^\n\
              a.service:3:1: warning: a line without `=` is ignored\n 3 | word\n   | ^^^^\n\
-             a.service:4:1: warning: no key in front of `=`: ignored\n 4 | =x\n   | ^^",
+             a.service:4:1: warning: a line without a key before `=` is ignored\n 4 | =x\n   | ^^",
         );
         expect(
             "[Unit]\nA=b \\ \nc=d",
-            "a.service:2:5: warning: a backslash with a blank behind it does not continue the line\n \
+            "a.service:2:5: warning: a backslash followed by whitespace does not continue the line\n \
              2 | A=b \\\n   |     ^",
         );
         expect(
             "[Unit\nA=b",
-            "a.service:1:1: error: a section header without its `]`: the file is refused\n 1 | [Unit\n   | ^^^^^",
+            "a.service:1:1: error: the section header has no closing `]`: systemd rejects the file\n 1 | [Unit\n   | ^^^^^",
         );
     }
 }

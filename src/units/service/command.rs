@@ -41,29 +41,44 @@ impl Writer<'_> {
         }
         for hook in &plan.before_start {
             let line = self.line("", hook);
-            self.set("ExecStartPre", line, "before_start", "Before the start; a failure is a failed start.");
+            self.set(
+                "ExecStartPre",
+                line,
+                "before_start",
+                "Runs before the start. If it fails, the start fails.",
+            );
         }
         if let Some((rest, key)) = self.script() {
             let script = [SHELL.to_owned(), "-c".to_owned(), rest];
             let line = self.main(&script);
-            self.set("ExecStart", line, key, "A word of shell that replaces itself by the command.");
+            self.set("ExecStart", line, key, "A shell wrapper that replaces itself with the command.");
         } else {
             let line = self.main(&self.plain(&self.held(&plan.command)).unwrap_or_default());
-            self.set("ExecStart", line, "command", "Program and arguments, word for word.");
+            self.set("ExecStart", line, "command", "The program and its arguments, unchanged.");
         }
         for hook in &plan.after_ready {
             let line = self.line("", hook);
-            self.set("ExecStartPost", line, "after_ready", "After readiness; a failure is a failed start.");
+            self.set(
+                "ExecStartPost",
+                line,
+                "after_ready",
+                "Runs once the service is ready. If it fails, the start fails.",
+            );
         }
         for hook in &plan.after_stop {
             let line = self.line("-", hook);
-            self.set("ExecStopPost", line, "after_stop", "After the end; a failure is reported and no more.");
+            self.set(
+                "ExecStopPost",
+                line,
+                "after_stop",
+                "Runs after the service exits. A failure is only reported.",
+            );
         }
         if plan.command_on_restart.is_some() {
             let script = format!("{SCRIPT_PATH}; : > {}", self.mark());
             let prefix = if self.options.scope == Scope::User { "-" } else { "-+" };
             let line = prefix.to_owned() + &self.literal(&[SHELL.to_owned(), "-c".to_owned(), script]);
-            let rule = "It has been started in this run of the tree: the next start is a restart.";
+            let rule = "Records that the service has started in this run of the tree, so the next start is a restart.";
             self.set("ExecStopPost", line, "command_on_restart", rule);
         }
         if let Some(reload) = &plan.reload {
@@ -71,11 +86,11 @@ impl Writer<'_> {
                 Reload::Signal(number) => {
                     let name = signal(*number);
                     let line = format!("/bin/kill -s {} $MAINPID", name.strip_prefix("SIG").unwrap_or(&name));
-                    self.set("ExecReload", line, "reload.signal", "This signal to the main process.");
+                    self.set("ExecReload", line, "reload.signal", "Sends this signal to the main process.");
                 }
                 Reload::Command(command) => {
                     let line = self.line("", command);
-                    self.set("ExecReload", line, "reload.command", "The service's own way to reload.");
+                    self.set("ExecReload", line, "reload.command", "The service's reload command.");
                 }
             }
         }
@@ -91,37 +106,44 @@ impl Writer<'_> {
             });
             let command: Vec<String> = limit.into_iter().flatten().chain(command.iter().cloned()).collect();
             let line = self.line("-", &command);
-            self.set("ExecStop", line, "stop.command", "Whoever is left when it returns gets the signal.");
-            let text = "`stop.command`: it has the whole of `shutdown`, and so has the signal behind it";
+            self.set(
+                "ExecStop",
+                line,
+                "stop.command",
+                "Processes that remain when the command returns receive the stop signal.",
+            );
+            let text =
+                "`stop.command`: the command and the signal after it each get the full `shutdown` timeout";
             self.deviates(Deviation::TimePerCommand, text);
         }
         let (kill, rule) = match stop.kill {
-            KillMode::Mixed => ("mixed", "The signal to the main process, SIGKILL to all that is left."),
-            KillMode::Group => ("control-group", "The signal and SIGKILL to all its processes."),
-            KillMode::Process => {
-                ("process", "Signal and SIGKILL to the main process; others are left alone.")
-            }
+            KillMode::Mixed => (
+                "mixed",
+                "The main process receives the stop signal, and all remaining processes receive SIGKILL.",
+            ),
+            KillMode::Group => ("control-group", "All processes receive the stop signal, then SIGKILL."),
+            KillMode::Process => ("process", "Only the main process receives the stop signal and SIGKILL."),
         };
         self.set("KillMode", kill, "stop.kill", rule);
         if stop.kill == KillMode::Group {
-            let text = "`stop.kill = \"group\"`: after a crash too what is left has its time to stop";
+            let text = "`stop.kill = \"group\"`: processes left by a crash also get the stop timeout";
             self.deviates(Deviation::LeftoversAsked, text);
         }
         if self.plan.oneshot && background::instead(&self.plan.command).is_some() {
-            let text = "`command`: it goes into the background, where woodward kills it and systemd does not";
+            let text = "`command`: it leaves background processes, which woodward kills and systemd does not";
             self.deviates(Deviation::BackgroundLives, text);
         }
         if brutal {
-            self.set("KillSignal", "SIGKILL", "shutdown", "OTP's brutal_kill: not asked, killed at once.");
-        } else if stop.signal != 15 {
             self.set(
                 "KillSignal",
-                signal(stop.signal),
-                "stop.signal",
-                "The signal by which it is asked to stop.",
+                "SIGKILL",
+                "shutdown",
+                "OTP's brutal_kill: the service is killed at once.",
             );
+        } else if stop.signal != 15 {
+            self.set("KillSignal", signal(stop.signal), "stop.signal", "The stop signal.");
         }
-        let rule = "OTP's shutdown: asked, and killed after this time.";
+        let rule = "OTP's shutdown: the service is killed this long after the stop signal.";
         let (time, rule) = match shutdown {
             Shutdown::Infinity => ("infinity".to_owned(), rule),
             Shutdown::Time(time) if !self.stands_for_another() || time >= TIDYING => {
@@ -130,12 +152,12 @@ impl Writer<'_> {
             Shutdown::BrutalKill if !self.stands_for_another() => ("5s".to_owned(), rule),
             _ => (
                 escape::time(TIDYING),
-                "For what is left to remove after the end, however short `shutdown` is.",
+                "Leaves time to clean up after the exit, even if `shutdown` is short.",
             ),
         };
         self.set("TimeoutStopSec", time, "shutdown", rule);
         if stop.command.is_some() && !brutal {
-            let rule = "A stop command that takes too long is not followed by a second time to stop.";
+            let rule = "A stop command that times out is not followed by a second stop timeout.";
             self.set("TimeoutStopFailureMode", "kill", "shutdown", rule);
         }
     }
@@ -268,18 +290,23 @@ impl Writer<'_> {
             "ExecStartPre",
             line,
             "directories",
-            "Made before each start if they are not there, owned by the user.",
+            "Creates missing directories before each start, owned by the service's user.",
         );
     }
 
     /// The pipe of `stdin = "open"`.
     fn pipe(&mut self) {
         let directory = escape::directory(&self.pipe_directory());
-        self.set("RuntimeDirectory", directory, "stdin", "Holds the pipe that is its standard input.");
+        self.set(
+            "RuntimeDirectory",
+            directory,
+            "stdin",
+            "Contains the pipe that is the service's standard input.",
+        );
         let file = self.pipe_file();
         let script = format!("{SCRIPT_PATH}; [ -p {file} ] || mkfifo -m 600 {file}");
         let line = self.literal(&[SHELL.to_owned(), "-c".to_owned(), script]);
-        self.set("ExecStartPre", line, "stdin", "A pipe that nobody writes to and that never ends.");
+        self.set("ExecStartPre", line, "stdin", "A pipe that stays open and receives no data.");
     }
 
     fn pipe_directory(&self) -> String {

@@ -19,7 +19,7 @@ impl Writer<'_> {
     pub(super) fn environment(&mut self) {
         let plan = self.plan;
         let own = escape::word(&format!("WOODWARD_PATH={}", plan.path));
-        self.set("Environment", own, "", "A service can know its path.");
+        self.set("Environment", own, "", "Gives the service its path in the tree.");
         let files = reads_files(plan);
         for (name, value) in plan.environment.iter().filter(|(name, value)| escape::is_variable(name, value))
         {
@@ -29,18 +29,18 @@ impl Writer<'_> {
             }
             let key = if secret { "environment_file" } else { "environment" };
             let line = escape::word(&format!("{name}={value}"));
-            self.set("Environment", line, key, "A variable, word for word.");
+            self.set("Environment", line, key, "An environment variable, unchanged.");
         }
         if files {
             for file in &plan.environment_files {
                 let path = self.absolute(&file.path);
                 let may_miss = if file.may_miss { "-" } else { "" };
-                let rule = "Its values stay in it: what is in a unit can be read by everybody.";
+                let rule = "The values stay in the file, because every user can read a unit.";
                 self.set("EnvironmentFile", format!("{may_miss}{path}"), "environment_file", rule);
             }
             let table = plan.environment.iter().any(|(name, _)| !plan.secret_names.contains(name));
             for file in plan.environment_files.iter().filter(|file| !file.there && table) {
-                let text = format!("what {} will say goes over `environment`", file.path.display());
+                let text = format!("values in {} will override `environment`", file.path.display());
                 self.deviates(Deviation::FileWins, text);
             }
         } else if !plan.secret_names.is_empty() {
@@ -53,7 +53,7 @@ impl Writer<'_> {
         match &plan.passes {
             Passes::All => {}
             Passes::None => {
-                let rule = "Nothing of the manager's own environment.";
+                let rule = "Nothing is inherited from the service manager's environment.";
                 let of_manager = ["PATH", "LANG"];
                 let given = |name: &&&str| plan.environment.iter().any(|(given, _)| given == *name);
                 let names: Vec<&str> = of_manager.iter().filter(|name| !given(name)).copied().collect();
@@ -61,30 +61,29 @@ impl Writer<'_> {
                 if !names.is_empty() && plan.environment_files.is_empty() {
                     self.set("UnsetEnvironment", names.join(" "), "pass_environment", rule);
                 }
-                let text = "variables of systemd itself stay: INVOCATION_ID, JOURNAL_STREAM, ...";
+                let text = "systemd still sets its own variables: INVOCATION_ID, JOURNAL_STREAM, ...";
                 self.deviates(Deviation::OwnVariables, format!("`pass_environment = false`: {text}"));
             }
             Passes::Names(names) => {
                 let fitting = names.iter().map(String::as_str).filter(|name| escape::is_variable(name, ""));
                 let fitting = escape::words(fitting);
                 if !fitting.is_empty() {
-                    let rule = "These of the manager's own environment.";
+                    let rule = "These variables are inherited from the service manager.";
                     self.set("PassEnvironment", fitting, "pass_environment", rule);
                 }
-                let text = "systemd passes PATH and LANG and variables of its own besides";
+                let text = "systemd also passes PATH, LANG and its own variables";
                 self.deviates(Deviation::OwnVariables, format!("`pass_environment`: {text}"));
             }
         }
         if let Some(path) = plan.environment.iter().find(|(name, _)| name == "PATH").map(|(_, path)| path) {
             let directories = escape::colons(path);
             if !directories.is_empty() && !self.searches_by_env() {
-                let rule = "Programs without a slash are found where the child's PATH says.";
+                let rule = "Programs without a slash are searched for in the service's PATH.";
                 self.set("ExecSearchPath", directories, "environment", rule);
             }
         }
         if mentions_generation(plan) {
-            let text =
-                "WOODWARD_GENERATION is not set: systemd numbers no starts; INVOCATION_ID tells them apart";
+            let text = "WOODWARD_GENERATION is not set; use INVOCATION_ID to distinguish starts";
             self.deviates(Deviation::NoGeneration, text);
         }
     }

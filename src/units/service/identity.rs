@@ -11,25 +11,35 @@ impl Writer<'_> {
     pub(super) fn identity(&mut self) {
         let identity = &self.plan.identity;
         if let Some(user) = identity.user.as_ref().filter(|_| !self.not_for_users("user")) {
-            self.set("User", escape::specifiers(user), "user", "Who it runs as; with the user's groups.");
+            self.set(
+                "User",
+                escape::specifiers(user),
+                "user",
+                "The user that the service runs as, with that user's groups.",
+            );
         }
         if let Some(group) = identity.group.as_ref().filter(|_| !self.not_for_users("group")) {
-            self.set("Group", escape::specifiers(group), "group", "Instead of the user's own group.");
+            self.set("Group", escape::specifiers(group), "group", "Replaces the user's primary group.");
         }
         let groups = &identity.supplementary_groups;
         if !groups.is_empty() && !self.not_for_users("supplementary_groups") {
             let words = escape::words(groups.iter().map(String::as_str));
-            self.set("SupplementaryGroups", words, "supplementary_groups", "Further groups.");
+            self.set("SupplementaryGroups", words, "supplementary_groups", "Supplementary groups.");
         }
         if let Some(umask) = identity.umask {
-            self.set("UMask", format!("{umask:04o}"), "umask", "Bits that new files do not get.");
+            self.set("UMask", format!("{umask:04o}"), "umask", "The file mode creation mask.");
         }
         if let Some(nice) = identity.nice.filter(|nice| *nice >= 0 || !self.not_for_users("nice")) {
             self.set("Nice", nice.to_string(), "nice", "Scheduling priority.");
         }
         let oom = identity.oom_score_adjust;
         if let Some(oom) = oom.filter(|oom| *oom >= 0 || !self.not_for_users("oom_score_adjust")) {
-            self.set("OOMScoreAdjust", oom.to_string(), "oom_score_adjust", "Whom the kernel kills first.");
+            self.set(
+                "OOMScoreAdjust",
+                oom.to_string(),
+                "oom_score_adjust",
+                "Adjusts which process the OOM killer chooses first.",
+            );
         }
         for (resource, soft, hard) in &identity.limits {
             let one =
@@ -41,9 +51,9 @@ impl Writer<'_> {
             let value = self.absolute(directory);
             let made = is_made(&self.plan.directories, directory);
             let (may_miss, rule) = if made {
-                ("-", "It may be missing while it is being made by ExecStartPre=.")
+                ("-", "The directory may be missing until ExecStartPre= creates it.")
             } else {
-                ("", "Where it runs.")
+                ("", "The working directory.")
             };
             self.set("WorkingDirectory", format!("{may_miss}{value}"), "working_directory", rule);
         }

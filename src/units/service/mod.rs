@@ -79,7 +79,7 @@ impl Writer<'_> {
         if user {
             self.deviates(
                 Deviation::UserManager,
-                format!("`{key}` is left out: a user's manager may not do it"),
+                format!("`{key}` is omitted: a user's systemd instance lacks the privileges"),
             );
         }
         user
@@ -95,7 +95,7 @@ impl Writer<'_> {
         let plan = self.plan;
         let text =
             plan.description.as_ref().map_or_else(|| plan.path.clone(), |d| format!("{}: {d}", plan.path));
-        let rule = "What people read in systemctl and in the journal.";
+        let rule = "Shown by systemctl and in the journal.";
         self.unit.set(Section::Unit, "Description", escape::text(&text), "description", rule);
         let source = &self.options.source;
         if source.is_absolute() {
@@ -103,10 +103,10 @@ impl Writer<'_> {
             let file = escape::address(&source);
             let rule = "systemctl help shows the tree.";
             self.unit.set(Section::Unit, "Documentation", file, "", rule);
-            let rule = "systemctl tells of a tree file that has changed.";
+            let rule = "Lets systemctl report that the tree file has changed.";
             self.unit.set(Section::Unit, "SourcePath", escape::specifiers(&source), "", rule);
         }
         let slice = slices::of_worker(&plan.path, self.options);
-        self.set("Slice", escape::specifiers(&slice), "", "The control group of its supervisor.");
+        self.set("Slice", escape::specifiers(&slice), "", "The cgroup of the service's supervisor.");
     }
 }

@@ -24,24 +24,24 @@ impl Writer<'_> {
         let plan = self.plan;
         match plan.stdin {
             Stdin::Null => {
-                self.set("StandardInput", "null", "stdin", "Nothing to read.");
+                self.set("StandardInput", "null", "stdin", "Standard input is empty.");
             }
             Stdin::Open => {}
             Stdin::Inherit => {
-                self.set("StandardInput", "null", "stdin", "There is nobody to inherit it from.");
+                self.set("StandardInput", "null", "stdin", "A unit has no standard input to inherit.");
                 self.deviates(Deviation::Inherit, "`stdin = \"inherit\"`: /dev/null");
             }
         }
         match &plan.output {
             Output::Auto | Output::Journal => {
-                self.set("StandardOutput", "journal", "output", "Its lines go to the journal.");
+                self.set("StandardOutput", "journal", "output", "Output goes to the journal.");
             }
             Output::Inherit => {
-                self.set("StandardOutput", "journal", "output", "There is nobody to inherit it from.");
-                self.deviates(Deviation::Inherit, "`output = \"inherit\"`: to the journal");
+                self.set("StandardOutput", "journal", "output", "A unit has no standard output to inherit.");
+                self.deviates(Deviation::Inherit, "`output = \"inherit\"`: output goes to the journal");
             }
             Output::Null => {
-                self.set("StandardOutput", "null", "output", "Nobody reads it.");
+                self.set("StandardOutput", "null", "output", "Output is discarded.");
             }
             Output::File { file, max_size, .. } => {
                 if own_log(plan).is_none() {
@@ -50,15 +50,15 @@ impl Writer<'_> {
                         "StandardOutput",
                         format!("append:{file}"),
                         "output.file",
-                        "Appended to this file.",
+                        "Output is appended to this file.",
                     );
                 }
                 if plan.log_file != LogFile::default() {
-                    let text = format!("{}: as systemd makes it", file.display());
+                    let text = format!("{}: the file is created with systemd's defaults", file.display());
                     self.deviates(Deviation::LogFile, text);
                 }
                 if max_size.is_some() {
-                    let text = format!("{} grows: logrotate with copytruncate can do it", file.display());
+                    let text = format!("{} is not rotated; use logrotate with copytruncate", file.display());
                     self.deviates(Deviation::LogRotation, text);
                 }
             }
@@ -69,39 +69,54 @@ impl Writer<'_> {
                     "StandardError",
                     "journal",
                     "stderr",
-                    "A stream of its own: _STREAM_ID tells them apart.",
+                    "Standard error is a separate stream, distinguished by _STREAM_ID.",
                 );
             }
             (true, Output::File { file, .. }) if own_log(plan).is_none() => {
                 let file = escape::specifiers(&file.display().to_string());
-                self.set("StandardError", format!("append:{file}"), "stderr", "To the same file.");
+                self.set(
+                    "StandardError",
+                    format!("append:{file}"),
+                    "stderr",
+                    "Standard error goes to the same file.",
+                );
             }
             _ => {
-                self.set("StandardError", "inherit", "output", "To the same place.");
+                self.set(
+                    "StandardError",
+                    "inherit",
+                    "output",
+                    "Standard error goes to the same place as standard output.",
+                );
             }
         }
         self.set(
             "SyslogIdentifier",
             escape::specifiers(&plan.path),
             "",
-            "journalctl -t PATH, as under woodward.",
+            "Makes journalctl -t PATH work as it does under woodward.",
         );
         let leaf = plan.path.rsplit('/').next().unwrap_or_default();
         let fields = [format!("WOODWARD_PATH={}", plan.path), format!("WOODWARD_CHILD={leaf}")];
         let fields = escape::words(fields.iter().map(String::as_str));
-        self.set("LogExtraFields", fields, "", "journalctl WOODWARD_PATH=PATH, as under woodward.");
+        self.set(
+            "LogExtraFields",
+            fields,
+            "",
+            "Makes journalctl WOODWARD_PATH=PATH work as it does under woodward.",
+        );
         match plan.log_rate_limit {
             None => {
                 self.set("LogRateLimitIntervalSec", NO_RATE_LIMIT, "log_rate_limit", "No line is dropped.");
             }
             Some(rate) => {
-                let rule = "Lines beyond this are dropped and counted.";
+                let rule = "Lines above this limit are dropped and counted.";
                 self.set("LogRateLimitIntervalSec", escape::time(rate.per), "log_rate_limit.per", rule);
                 self.set("LogRateLimitBurst", rate.lines.to_string(), "log_rate_limit.lines", rule);
                 let text = match plan.output {
-                    Output::File { .. } => "no limit for lines that go to a file",
+                    Output::File { .. } => "the rate limit does not apply to output that goes to a file",
                     Output::Null => return,
-                    _ => "journald lets more pass while there is much room on its disk",
+                    _ => "journald raises the limit when it has plenty of free disk space",
                 };
                 self.deviates(Deviation::LogRate, format!("`log_rate_limit`: {text}"));
             }

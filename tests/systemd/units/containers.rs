@@ -55,7 +55,7 @@ fn nothing_is_left_of_a_container_that_had_no_time_to_stop() {
         bed.sh(&format!("systemctl start t-{child}"));
     }
     let journal = bed.journal_of("t*");
-    assert!(!journal.contains("an earlier start has left"), "{journal}");
+    assert!(!journal.contains("left by an earlier start"), "{journal}");
     bed.sh("systemctl stop t-unit");
     assert!(!bed.holds("systemctl -q is-active own"));
 }

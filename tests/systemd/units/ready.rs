@@ -131,9 +131,9 @@ fn readiness_that_systemd_lacks() {
     bed.wait(&format!("[ $(cat /proc/{main}/comm) = sleep ]"));
 
     bed.sh("systemctl start ended late nothing");
-    assert!(bed.journal("ended").contains("has ended; last answer: 127.0.0.1:1: connection refused"));
+    assert!(bed.journal("ended").contains("has exited; last result: 127.0.0.1:1: connection refused"));
     assert!(
-        bed.journal("late").contains("not ready within 10s; last answer: 127.0.0.1:1: connection refused")
+        bed.journal("late").contains("not ready within 10s; last result: 127.0.0.1:1: connection refused")
     );
     assert!(bed.journal("nothing").contains("cannot execute /no/such/program: No such file"));
     assert_eq!(bed.show("ExecMainStatus", "nothing"), "203", "systemd's own code for that");
@@ -206,7 +206,10 @@ fn what_hangs_is_ended_by_the_watchdog() {
     bed.sh(&format!("kill -USR1 {main}"));
     bed.wait_for_another("hangs", &main);
     let journal = bed.journal("hangs");
-    assert!(journal.contains("hangs: tcp 127.0.0.1:4001: connection refused, 2 times in a row"), "{journal}");
+    assert!(
+        journal.contains("unhealthy: tcp 127.0.0.1:4001: connection refused, 2 times in a row"),
+        "{journal}"
+    );
     assert!(journal.contains("Failed with result 'watchdog'"), "{journal}");
     assert_eq!(bed.show("NRestarts", "hangs"), "1");
 
@@ -220,7 +223,7 @@ fn what_hangs_is_ended_by_the_watchdog() {
     let main = bed.show("MainPID", "relies");
     bed.sh(&format!("systemctl stop other; kill -USR1 {main}"));
     bed.wait(
-        "[ \"$(systemctl show -P StatusText relies)\" = 'not asked while what it relies on is not up' ]",
+        "[ \"$(systemctl show -P StatusText relies)\" = 'health checks are paused while a dependency is not up' ]",
     );
     assert_eq!(bed.show("MainPID", "relies"), main);
     // systemd is told all the while that somebody watches.

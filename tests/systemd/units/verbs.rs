@@ -125,7 +125,7 @@ fn after_the_tree_gave_up() {
     );
     bed.wait("[ -e /run/alarm-t ] && [ -e /run/alarm-t-c ]");
     bed.wait(
-        "systemctl status t | grep -q 't.service gives up: more than 1 restart within 1h, the last of t-c'",
+        "systemctl status t | grep -q 't.service gives up: more than 1 restart within 1h, most recently of t-c'",
     );
     // A start that cannot happen fails, and the journal says why.
     let output = does(&mut bed, "systemctl start t-c");

@@ -136,7 +136,7 @@ pub fn import(graph: &UnitGraph, id: Option<&str>) -> Option<Imported> {
 /// A template that nobody has named an instance of: what it would run is not known.
 fn without_instance(graph: &UnitGraph, at: usize) -> Left {
     let unit = graph.name(at).to_owned();
-    let why = format!("a template: name an instance, {}", unit.replacen('@', "@NAME", 1));
+    let why = format!("this is a template; name an instance, such as {}", unit.replacen('@', "@NAME", 1));
     Left { unit, key: "DefaultInstance".to_owned(), value: String::new(), place: None, why }
 }
 
@@ -195,7 +195,7 @@ fn others(graph: &UnitGraph, members: &[usize], imported: &mut Imported) -> Node
     let names: BTreeMap<usize, String> = members.iter().map(|at| (*at, stem(graph, *at))).collect();
     let mut root = Node { id: root_id(graph, members), ..Node::default() };
     root.comments = vec![
-        "Made of systemd units by `woodward units import`. Lines that begin with \"left:\" were not carried over.".into(),
+        "Converted from systemd units by `woodward units import`. Lines that begin with \"left:\" were not carried over.".into(),
     ];
     root.set("order", "\"dependencies\"");
     let path = ("PATH".to_owned(), "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin".to_owned());
@@ -210,7 +210,7 @@ fn others(graph: &UnitGraph, members: &[usize], imported: &mut Imported) -> Node
     let alone: Vec<String> =
         groups.iter().filter(|g| g.members.len() == 1).map(|g| graph.name(g.members[0]).to_owned()).collect();
     if !alone.is_empty() {
-        let text = "a crash of one restarts nobody else".to_owned();
+        let text = "a crash of one service restarts no other service".to_owned();
         imported.found.push(Found { units: alone, strategy: "one_for_one".to_owned(), exact: true, text });
     }
     // A member of a group is seen from outside by the name of its group.
@@ -290,7 +290,7 @@ fn describe(graph: &UnitGraph, group: &Group, imported: &mut Imported) -> String
             let lost = if fates.lost.is_empty() {
                 String::new()
             } else {
-                format!(", stops for good {}", here(&fates.lost))
+                format!(", permanently stops {}", here(&fates.lost))
             };
             crashes.push(format!(
                 "under systemd a crash of {} restarts {}{lost}; here it restarts {}",
@@ -302,15 +302,15 @@ fn describe(graph: &UnitGraph, group: &Group, imported: &mut Imported) -> String
     }
     let strategy = group.strategy.name();
     let text = if group.exact {
-        format!("what systemd does at a crash of one of these is {strategy}")
+        format!("under systemd, these units restart as with {strategy}")
     } else {
         let what = if group.strategy == Strategy::OneForOne {
-            "nothing OTP has a word for"
+            "matches no OTP strategy"
         } else {
-            "not quite what OTP has a word for"
+            "matches no OTP strategy exactly"
         };
         format!(
-            "what systemd does at a crash of one of these is {what}; {strategy} is the nearest\n{}",
+            "the way systemd restarts these units {what}; {strategy} is the closest\n{}",
             crashes.join("\n")
         )
     };
@@ -334,8 +334,8 @@ fn relied_on_elsewhere(graph: &UnitGraph, at: usize, members: &[usize]) -> Vec<L
     for edge in graph.edges_from(at, TOGETHER) {
         let Some((assignment, range)) = &edge.at else { continue };
         let why = match edge.key {
-            "Conflicts" => "a tree has no conflicts",
-            "Upholds" => "`restart = \"permanent\"` of the other",
+            "Conflicts" => "trees do not support conflicts",
+            "Upholds" => "set `restart = \"permanent\"` on the other service",
             _ if edge.to.is_some_and(inside) => continue,
             _ => "not in this tree",
         };
@@ -364,7 +364,7 @@ fn uncircle(root: &mut Node, imported: &mut Imported) {
             std::mem::take(&mut child.after).into_iter().partition(|id| started.contains(id));
         child.after = kept;
         for id in dropped {
-            let why = "a group would wait for one that waits for it".to_owned();
+            let why = "two groups would wait for each other".to_owned();
             child.comments.push(format!("left: after {id}: {why}"));
             imported.left.push(Left {
                 unit: child.id.clone(),

@@ -42,7 +42,7 @@ pub fn import(graph: &UnitGraph, members: &[usize], imported: &mut Imported) -> 
     let root = anchors.keys().find(|path| !path.contains('/'))?.clone();
     let tree = Tree { graph, anchors, workers };
     let mut node = tree.node(&root, imported);
-    node.comments.push("Made by `woodward units import` of units that woodward had rendered.".to_owned());
+    node.comments.push("Converted by `woodward units import` from units that woodward generated.".to_owned());
     node.set("defaults.pass_environment", "false");
     Some(node)
 }

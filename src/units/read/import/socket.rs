@@ -74,7 +74,7 @@ fn one(graph: &UnitGraph, socket: usize, listen: &mut Vec<Listen>, left: &mut Ve
         let (section, key) = (&*assignment.section, &*assignment.key);
         let mut leave = |why: &str| left.push(Left::new(&loaded.name.full, assignment, why));
         let Ok(value) = graph.host.fill(loaded, &assignment.value) else {
-            leave("a specifier is known on the host only");
+            leave("a specifier's value is known only on the host");
             continue;
         };
         if let Some((_, ours)) = FILE.iter().find(|(theirs, _)| *theirs == key) {
@@ -91,7 +91,7 @@ fn one(graph: &UnitGraph, socket: usize, listen: &mut Vec<Listen>, left: &mut Ve
             ("Unit", key) if super::TOGETHER.contains(&key) => {}
             ("Install", _) => {}
             _ if value.is_empty() => {}
-            _ => leave("no key in `listen`"),
+            _ => leave("`listen` has no equivalent key"),
         }
     }
     // An empty address takes back all in front of it, of whatever kind.
@@ -116,7 +116,7 @@ fn one(graph: &UnitGraph, socket: usize, listen: &mut Vec<Listen>, left: &mut Ve
             None => left.push(Left::new(
                 &loaded.name.full,
                 assignment,
-                "a kind of socket that a tree has not: the service finds one less",
+                "trees do not support this kind of socket, so the service receives one socket fewer",
             )),
         }
     }

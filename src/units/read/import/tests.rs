@@ -67,7 +67,7 @@ fn a_specifier_of_the_host_is_what_it_is_there() {
 fn no_other_command_stands_in_for_one_that_cannot_be_carried_over() {
     command(
         "ExecStart=/bin/a %b",
-        &["command = []", "# left: ExecStart=/bin/a %b (a.service:2): %b is another one at each boot"],
+        &["command = []", "# left: ExecStart=/bin/a %b (a.service:2): %b changes at each boot"],
     );
     command("Type=oneshot\nRemainAfterExit=yes\nExecStop=/bin/a", &["command = [\"/bin/true\"]"]);
 }
@@ -77,9 +77,9 @@ fn each_line_of_a_key_that_adds_up_counts() {
     service(
         "ReadWritePaths=/a\nReadWritePaths=/b\nProtectHome=yes\nProtectHome=no\nReadOnlyPaths=/c\nReadOnlyPaths=/d",
         &[
-            "# left: ReadWritePaths=/a (a.service:3): no key in a tree",
-            "# left: ReadWritePaths=/b (a.service:4): no key in a tree",
-            "# left: ProtectHome=no (a.service:6): no key in a tree",
+            "# left: ReadWritePaths=/a (a.service:3): no equivalent key in a tree",
+            "# left: ReadWritePaths=/b (a.service:4): no equivalent key in a tree",
+            "# left: ProtectHome=no (a.service:6): no equivalent key in a tree",
             "read_only_paths = [\"/c\", \"/d\"]",
         ],
     );

@@ -164,7 +164,7 @@ impl<'s> Reader<'s> {
         let found: BTreeSet<String> = found.collect();
         if !found.is_empty() && !self.own {
             let found: Vec<String> = found.into_iter().collect();
-            self.remarks.push(format!("{}: written as it is on this host", found.join(", ")));
+            self.remarks.push(format!("{}: replaced by the value on this host", found.join(", ")));
         }
     }
 
@@ -198,7 +198,8 @@ impl<'s> Reader<'s> {
                     _ => ("transient", "on-failure"),
                 };
                 if let Some(assignment) = assignment {
-                    let why = format!("Restart={other} has no word in a tree; {nearest} is the nearest");
+                    let why =
+                        format!("Restart={other} has no equivalent in a tree; {nearest} is the closest");
                     self.leave(assignment, why);
                 }
                 word
@@ -211,8 +212,7 @@ impl<'s> Reader<'s> {
         self.statuses(service, word);
         if follows {
             self.set("limit", table([("intensity", "0".to_owned()), ("period", "\"1s\"".to_owned())]));
-            let text =
-                "if it has ended by itself it starts again with its group; under systemd it stays down";
+            let text = "after it exits, it starts again with its restart group; under systemd it stays down";
             self.remarks.push(text.to_owned());
         }
         if self.own || service.restart == "no" {
@@ -311,9 +311,9 @@ impl<'s> Reader<'s> {
             "notify" | "notify-reload" if !asked => self.set("ready.notify", "true"),
             "forking" | "dbus" => {
                 let why = if service.kind == "dbus" {
-                    "readiness by a name on D-Bus"
+                    "readiness by D-Bus name is not supported"
                 } else {
-                    "a program that puts itself into the background: give it the option to stay in the foreground"
+                    "the program forks into the background; add its option to stay in the foreground"
                 };
                 match kind.or_else(|| self.unit().loaded.last("Service", "BusName")) {
                     Some(assignment) => self.leave(assignment, why),
@@ -367,7 +367,7 @@ impl<'s> Reader<'s> {
             Some("process") => self.set("stop.kill", "\"process\""),
             Some("none") => {
                 if let Some(mode) = mode {
-                    self.leave(mode, "woodward leaves nothing running behind a service");
+                    self.leave(mode, "woodward kills all processes that a service leaves behind");
                 }
             }
             Some(_) if self.own => self.set("stop.kill", "\"group\""),
@@ -436,12 +436,12 @@ impl<'s> Reader<'s> {
                 continue;
             }
             let why = match (&*assignment.section, &*assignment.key) {
-                ("Install", _) => "woodward's own unit is what is enabled",
+                ("Install", _) => "enable woodward's own unit instead",
                 (_, key) if key.starts_with("Condition") || key.starts_with("Assert") => {
-                    "a tree is planned before it runs: `only` and `enabled`"
+                    "conditions are evaluated before a tree runs; use `only` or `enabled`"
                 }
-                (_, "OnFailure" | "OnSuccess") => "a supervisor above acts, or `after_stop`",
-                _ => "no key in a tree",
+                (_, "OnFailure" | "OnSuccess") => "use a parent supervisor or `after_stop`",
+                _ => "no equivalent key in a tree",
             };
             self.leave(assignment, why);
         }

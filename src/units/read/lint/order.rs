@@ -10,34 +10,34 @@ const ORDER_MISSING: Pitfall = Pitfall {
     level: Level::Warning,
     means: "Requires=, Requisite= or BindsTo= is used without After=, so both units start at the same \
             time. The dependent unit also starts when its dependency has hit its start limit and is down.",
-    remedy: "After= the same unit",
+    remedy: "add After= for the same unit",
 };
 const WANTS_UNORDERED: Pitfall = Pitfall {
     name: "wants-unordered",
     level: Level::Note,
     means: "Wants= is used without After= or Before=, so both units start at the same time.",
-    remedy: "After= the same unit, if it is needed while starting",
+    remedy: "add After= for the same unit if it is needed during startup",
 };
 const AFTER_HOLE: Pitfall = Pitfall {
     name: "after-hole",
     level: Level::Warning,
     means: "After= does not order units through an intermediate unit that has no job. If only the two ends \
             of a chain restart, they stop and start at the same time.",
-    remedy: "After= every earlier unit of the group, not the next one alone",
+    remedy: "list every earlier unit of the group in After=, not only the nearest",
 };
 const PART_OF_HOLE: Pitfall = Pitfall {
     name: "part-of-hole",
     level: Level::Warning,
     means: "PartOf= does not propagate through an inactive unit. If the middle unit of a chain is down, \
             stopping the first leaves the last running.",
-    remedy: "PartOf= every unit above, not the next one alone",
+    remedy: "list every unit above in PartOf=, not only the nearest",
 };
 const ORDER_CIRCLE: Pitfall = Pitfall {
     name: "order-circle",
     level: Level::Error,
     means: "The units form an ordering cycle. systemd drops one of the start jobs, and which one it drops \
             can vary.",
-    remedy: "take one After= or Before= away",
+    remedy: "remove one After= or Before=",
 };
 
 const NOT_PULLED: Pitfall = Pitfall {
@@ -45,7 +45,7 @@ const NOT_PULLED: Pitfall = Pitfall {
     level: Level::Warning,
     means: "After=network-online.target waits only if another dependency starts that target. Without one, \
             the unit starts before the network is up.",
-    remedy: "Wants=network-online.target beside it",
+    remedy: "add Wants=network-online.target",
 };
 
 pub const ALL: &[&Pitfall] =
@@ -81,7 +81,7 @@ fn not_pulled(findings: &mut Findings<'_>, at: usize) {
             left.extend(pulled.to.filter(|to| seen.insert(*to)));
         }
     }
-    let message = format!("nothing that starts with {} starts {ONLINE}", graph.name(at));
+    let message = format!("no unit that starts with {} pulls in {ONLINE}", graph.name(at));
     findings.say(&NOT_PULLED, at, graph.at(edge, message));
 }
 
@@ -101,7 +101,7 @@ fn missing(findings: &mut Findings<'_>, at: usize) {
             continue;
         }
         let message =
-            format!("{own} does not wait for {other}, and is started beside it when it has failed for good");
+            format!("{own} does not wait for {other}, and starts even if that unit has failed permanently");
         findings.say(&ORDER_MISSING, at, graph.at(edge, message));
     }
 }
@@ -139,7 +139,7 @@ fn after_hole(findings: &mut Findings<'_>, at: usize) {
         let everywhere = (0..graph.units.len()).filter(|u| graph.units[*u].service.is_some()).collect();
         if path(findings, at, first, &everywhere) {
             let message = format!(
-                "when {} crashes, it and {} stop and start at the same time: those between them have no job then",
+                "when {} crashes, it and {} stop and start at the same time, because the units between them have no job",
                 graph.name(first),
                 graph.name(at)
             );

@@ -12,22 +12,21 @@ const STOP_ZERO: Pitfall = Pitfall {
     level: Level::Warning,
     means: "TimeoutStopSec=0 disables the timeout. A process that ignores SIGTERM blocks every restart and \
             the host's shutdown.",
-    remedy: "a time; for killing at once KillSignal=SIGKILL with SuccessExitStatus=SIGKILL and \
-             RestartForceExitStatus=SIGKILL",
+    remedy: "set a timeout; to kill at once, use KillSignal=SIGKILL with SuccessExitStatus=SIGKILL and RestartForceExitStatus=SIGKILL",
 };
 const STOP_INFINITY: Pitfall = Pitfall {
     name: "stop-timeout-infinity",
     level: Level::Note,
     means: "The unit has no stop timeout. A hung process blocks every restart that waits for it, and the \
             host's shutdown.",
-    remedy: "a time after which the process may be killed",
+    remedy: "set a timeout after which the process may be killed",
 };
 const KILL_PROCESS: Pitfall = Pitfall {
     name: "kill-mode-process",
     level: Level::Note,
     means: "KillMode=process leaves the unit's other processes running after a stop or crash. They still \
             hold their ports, locks and files at the next start.",
-    remedy: "KillMode=mixed, unless they are meant to stay",
+    remedy: "use KillMode=mixed, unless the processes should keep running",
 };
 const KILL_NONE: Pitfall = Pitfall {
     name: "kill-mode-none",
@@ -41,28 +40,28 @@ const FORKING_GUESS: Pitfall = Pitfall {
     level: Level::Warning,
     means: "Type=forking is used without PIDFile=, so systemd has to guess the main process. With several \
             processes it cannot, and a crash goes unnoticed.",
-    remedy: "run it in the foreground with Type=notify or exec, or PIDFile=",
+    remedy: "run the program in the foreground with Type=notify or exec, or set PIDFile=",
 };
 const SHELL: Pitfall = Pitfall {
     name: "shell-in-front",
     level: Level::Warning,
     means: "The main process is a shell that waits for the program. READY=1 from the program is rejected \
             (NotifyAccess=main), and with KillMode=mixed or process, only the shell receives SIGTERM.",
-    remedy: "exec in front of the last command",
+    remedy: "put exec before the last command",
 };
 const SIMPLE: Pitfall = Pitfall {
     name: "simple-missing-binary",
     level: Level::Note,
     means: "With Type=simple, the unit counts as started once it is forked. Later units start even if the \
             program is missing or exits at once.",
-    remedy: "Type=exec; Type=notify when \"started\" shall mean that it works",
+    remedy: "use Type=exec, or Type=notify if \"started\" should mean ready",
 };
 const WATCHDOG: Pitfall = Pitfall {
     name: "watchdog-without-notify",
     level: Level::Warning,
     means: "WatchdogSec= is set on a service whose type is neither notify nor dbus. Unless the program \
             sends WATCHDOG=1, it is killed after every interval.",
-    remedy: "Type=notify for a program that speaks sd_notify, else no WatchdogSec=",
+    remedy: "use Type=notify if the program supports sd_notify; otherwise remove WatchdogSec=",
 };
 const STOPS_AT_ONCE: Pitfall = Pitfall {
     name: "stop-runs-at-once",
@@ -82,21 +81,21 @@ const BARE_PROGRAM: Pitfall = Pitfall {
     level: Level::Warning,
     means: "A program without a slash is searched for only in systemd's built-in directories. PATH= in \
             Environment= has no effect on the search.",
-    remedy: "an absolute path, ExecSearchPath=, or /usr/bin/env in front",
+    remedy: "use an absolute path, set ExecSearchPath=, or run the program through /usr/bin/env",
 };
 const DOLLAR_LOST: Pitfall = Pitfall {
     name: "dollar-lost",
     level: Level::Warning,
     means: "An argument that starts with $ is read as one variable name. $HOME/bin refers to the unset \
             variable \"HOME/bin\", so the whole argument is dropped.",
-    remedy: "${NAME} inside of words",
+    remedy: "use ${NAME} inside an argument",
 };
 const DOLLAR_LITERAL: Pitfall = Pitfall {
     name: "dollar-literal",
     level: Level::Warning,
     means: "$NAME is not expanded in the middle of an argument; only ${NAME} is. Environment= expands \
             neither form.",
-    remedy: "${NAME}; in Environment= write the value itself",
+    remedy: "use ${NAME}; in Environment=, write the value itself",
 };
 const DOLLAR_TAKEN: Pitfall = Pitfall {
     name: "dollar-taken-from-shell",
@@ -138,7 +137,7 @@ pub fn unit(findings: &mut Findings<'_>, at: usize) {
         if matches!(&*assignment.key, "PIDFile" | "ListenStream" | "ListenDatagram" | "ListenFIFO")
             && assignment.value.starts_with("/var/run/")
         {
-            findings.value(&VAR_RUN, at, assignment, "/var/run is /run");
+            findings.value(&VAR_RUN, at, assignment, "/var/run is an old name for /run");
         }
     }
     let Some(service) = &graph.units[at].service else { return };
@@ -153,7 +152,8 @@ pub fn unit(findings: &mut Findings<'_>, at: usize) {
         for word in quoting::split(&assignment.value, quoting::Escapes::C).0 {
             let Ok((_, value)) = quoting::variable(&word) else { continue };
             if let Some(name) = variable(value).filter(|name| is_set(findings, at, name)) {
-                let message = format!("${name} is not filled in here: the value has the dollar in it");
+                let message =
+                    format!("${name} is not expanded here, so the value contains a literal dollar sign");
                 findings.say(&DOLLAR_LITERAL, at, at_word(assignment, &word, message));
             }
         }
@@ -182,20 +182,25 @@ fn stopping(findings: &mut Findings<'_>, at: usize, service: &Service) {
     let runs = service.kind != "oneshot";
     match (timeout, time) {
         (Some(a), Some(time)) if time.is_zero() && runs => {
-            findings.value(&STOP_ZERO, at, a, format!("0 is no limit: {own} may take for ever to stop"));
+            findings.value(
+                &STOP_ZERO,
+                at,
+                a,
+                format!("0 disables the timeout: {own} may take forever to stop"),
+            );
         }
         (Some(a), Some(time)) if time == INFINITY && runs => {
-            findings.value(&STOP_INFINITY, at, a, format!("{own} may take for ever to stop"));
+            findings.value(&STOP_INFINITY, at, a, format!("{own} may take forever to stop"));
         }
         _ => {}
     }
     match &*loaded.text("Service", "KillMode", "control-group") {
         "process" if runs => {
-            let message = format!("what {own} has started besides its main process runs on after its end");
+            let message = format!("the other processes of {own} keep running after its main process exits");
             findings.key(&KILL_PROCESS, at, ("Service", "KillMode"), message);
         }
         "none" => {
-            let message = format!("nothing of {own} is killed when it is stopped");
+            let message = format!("no process of {own} is killed when it is stopped");
             findings.key(&KILL_NONE, at, ("Service", "KillMode"), message);
         }
         _ => {}
@@ -208,9 +213,9 @@ fn starting(findings: &mut Findings<'_>, at: usize, service: &Service) {
     let guesses = values::boolean(&loaded.text("Service", "GuessMainPID", "yes")) != Some(false);
     if service.kind == "forking" && loaded.last("Service", "PIDFile").is_none() && service.restart != "no" {
         let message = if guesses {
-            format!("the main process of {own} is guessed; a wrong guess is a crash that nobody sees")
+            format!("systemd guesses the main process of {own}; after a wrong guess, a crash goes unnoticed")
         } else {
-            format!("{own} has no main process: it is restarted when the last of its processes is gone")
+            format!("{own} has no main process: it is restarted only when its last process exits")
         };
         findings.key(&FORKING_GUESS, at, ("Service", "Type"), message);
     }
@@ -224,7 +229,7 @@ fn starting(findings: &mut Findings<'_>, at: usize, service: &Service) {
     let starts = loaded.last("Service", "ExecStart").is_some();
     if service.kind == "oneshot" && !service.remains && starts && loaded.last("Service", "ExecStop").is_some()
     {
-        let message = format!("{own} does this as soon as it has started");
+        let message = format!("{own} runs this as soon as it has started");
         findings.key(&STOPS_AT_ONCE, at, ("Service", "ExecStop"), message);
     }
     let watchdog = loaded.last("Service", "WatchdogSec").and_then(|a| values::span(&a.value));
@@ -233,7 +238,7 @@ fn starting(findings: &mut Findings<'_>, at: usize, service: &Service) {
         && service.kind != "dbus"
         && loaded.last("Service", "NotifyAccess").is_none()
     {
-        let message = format!("{own} is killed each time this has passed without a WATCHDOG=1 from it");
+        let message = format!("{own} is killed whenever this interval passes without WATCHDOG=1");
         findings.key(&WATCHDOG, at, ("Service", "WatchdogSec"), message);
     }
 }
@@ -243,7 +248,7 @@ fn exec(findings: &mut Findings<'_>, at: usize, service: &Service, a: &Assignmen
     let words = loaded.words("Service", "Environment");
     let path = words.iter().any(|(_, word)| word.text.starts_with("PATH="));
     if !command.program.contains(['/', '%']) && path && loaded.last("Service", "ExecSearchPath").is_none() {
-        let message = format!("{} is not looked for in the PATH of this unit", command.program);
+        let message = format!("{} is not searched for in this unit's PATH", command.program);
         let diagnostic = a.at_value(Severity::Warning, command.range.start..command.range.start + 1, message);
         findings.say(&BARE_PROGRAM, at, diagnostic);
     }
@@ -292,9 +297,9 @@ fn shell(findings: &mut Findings<'_>, at: usize, service: &Service, a: &Assignme
     let access = loaded.text("Service", "NotifyAccess", "main");
     let mixed = matches!(&*loaded.text("Service", "KillMode", "control-group"), "mixed" | "process");
     let message = if service.kind.starts_with("notify") && access == "main" {
-        "READY=1 from the program behind this shell is refused: the start fails when its time is over"
+        "READY=1 from the program that this shell runs is rejected, so the start times out"
     } else if mixed {
-        "SIGTERM reaches this shell alone, the program behind it is killed or left behind"
+        "only this shell receives SIGTERM; the program that it runs is killed or left running"
     } else {
         return;
     };
@@ -315,9 +320,10 @@ fn dollars(findings: &mut Findings<'_>, at: usize, a: &Assignment, word: &Word, 
     for (range, dollar) in quoting::dollars(&word.text) {
         match dollar {
             Dollar::Words(name) if !is_name(&name) => {
-                let message = format!("no variable is called \"{name}\": the whole word is left out");
+                let message =
+                    format!("there is no variable named \"{name}\", so the whole argument is dropped");
                 let mut diagnostic = at_word(a, word, message);
-                diagnostic.hint = foreign.then(|| "$$ is a dollar for the program".to_owned());
+                diagnostic.hint = foreign.then(|| "write $$ to pass a dollar sign to the program".to_owned());
                 findings.say(&DOLLAR_LOST, at, diagnostic);
             }
             Dollar::Literal if !script && !foreign => {
@@ -326,7 +332,7 @@ fn dollars(findings: &mut Findings<'_>, at: usize, a: &Assignment, word: &Word, 
                 let meant =
                     |name: &String| is_set(findings, at, name) || !word.text.contains(char::is_whitespace);
                 if let Some(name) = name.filter(|name| is_variable(findings, at, name) && meant(name)) {
-                    let message = format!("${name} in the middle of a word stays as it is");
+                    let message = format!("${name} is not expanded in the middle of an argument");
                     findings.say(&DOLLAR_LITERAL, at, at_word(a, word, message));
                 }
             }
@@ -334,7 +340,7 @@ fn dollars(findings: &mut Findings<'_>, at: usize, a: &Assignment, word: &Word, 
                 let set = loaded.words("Service", "Environment");
                 let set = set.iter().any(|(_, w)| w.text.starts_with(&format!("{name}=")));
                 if !set && loaded.last("Service", "EnvironmentFile").is_none() {
-                    let message = format!("${{{name}}} is filled in before the shell runs, with nothing");
+                    let message = format!("${{{name}}} expands to an empty string before the shell runs");
                     findings.say(&DOLLAR_TAKEN, at, at_word(a, word, message));
                 }
             }
@@ -386,8 +392,8 @@ fn percent(findings: &mut Findings<'_>, at: usize, a: &Assignment, word: &Word, 
     let date = command.argv.iter().any(|w| w.text.contains("date")) && word.text.contains("+%");
     for (_, what) in found {
         let message = match what {
-            Percent::Unknown(c) => format!("%{c} is no specifier: it stays as it is, for now"),
-            Percent::Host(c) if date => format!("%{c} is filled in by systemd before the program runs"),
+            Percent::Unknown(c) => format!("%{c} is not a specifier in this release and is left unchanged"),
+            Percent::Host(c) if date => format!("systemd expands %{c} before the program runs"),
             _ => continue,
         };
         return findings.say(&PERCENT, at, at_word(a, word, message));

@@ -51,7 +51,7 @@ const NOBODY: Pitfall = Pitfall {
     name: "nobody",
     level: Level::Warning,
     means: "A required unit has no unit file. Every start fails with \"Unit not found\".",
-    remedy: "Wants= where it may be missing",
+    remedy: "use Wants= if the unit may be missing",
 };
 
 pub const ALL: &[&Pitfall] =
@@ -80,7 +80,7 @@ fn key(findings: &mut Findings<'_>, at: usize, assignment: &Assignment) {
     };
     let instead = match &*assignment.key {
         "StartLimitIntervalSec" => "; the interval stays 10s",
-        "RestartMode" => "; restarts are told to dependents as always",
+        "RestartMode" => "; restarts still propagate to dependent units",
         "RestartSteps" | "RestartMaxDelaySec" => "; the delay does not grow",
         _ => "",
     };
@@ -130,7 +130,7 @@ fn value(findings: &mut Findings<'_>, at: usize, a: &Assignment) {
                 a.whole(Severity::Error, format!("systemd {release} ignores {}={value}", a.key));
             if let Some((_, since)) = TYPES.iter().find(|(name, _)| *name == value && a.key == "Type") {
                 diagnostic.message += ": the type is \"simple\", without a notify socket";
-                diagnostic.hint = Some(format!("systemd {since} brought it"));
+                diagnostic.hint = Some(format!("it was added in systemd {since}"));
             } else {
                 diagnostic.hint =
                     nearest(&value, words.iter().copied()).map(|near| format!("did you mean {near}?"));
@@ -154,7 +154,7 @@ fn value(findings: &mut Findings<'_>, at: usize, a: &Assignment) {
         _ => false,
     };
     if wrong {
-        let message = format!("systemd ignores {}={value}: it cannot be read", a.key);
+        let message = format!("systemd ignores {}={value}: the value is invalid", a.key);
         findings.value(&BAD_VALUE, at, a, message);
     }
 }
@@ -166,13 +166,13 @@ fn dependencies(findings: &mut Findings<'_>, at: usize) {
             && assignment.value.get(range.clone()).is_some_and(|text| text.contains("@."))
             && graph.units[at].loaded.name.instance.is_none()
         {
-            let message = format!("no instance: this means {}", edge.name);
+            let message = format!("no instance is given, so this means {}", edge.name);
             findings.say(&NO_INSTANCE, at, graph.at(edge, message));
         }
         let known = ["service", "socket", "timer", "path"].iter().any(|end| edge.name.ends_with(end));
         let template = graph.units[at].loaded.name.is_template();
         if matches!(edge.key, "Requires" | "BindsTo") && edge.to.is_none() && known && !template {
-            let message = format!("there is no {}: this unit cannot be started", edge.name);
+            let message = format!("{} does not exist, so this unit cannot be started", edge.name);
             findings.say(&NOBODY, at, graph.at(edge, message));
         }
     }

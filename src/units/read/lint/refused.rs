@@ -46,7 +46,7 @@ fn commands(findings: &mut Findings<'_>, at: usize) {
         let diagnostic = starts[1].0.at_value(
             Severity::Error,
             starts[1].1.range.clone(),
-            format!("a second ExecStart=, which only Type=oneshot may have (here: {})", service.kind),
+            format!("only Type=oneshot allows a second ExecStart= (here: {})", service.kind),
         );
         findings.say(&REFUSED, at, diagnostic);
     }
@@ -57,13 +57,13 @@ fn commands(findings: &mut Findings<'_>, at: usize) {
         let mut diagnostic = findings.graph.about(at, format!("{name} has no ExecStart="));
         if ends {
             diagnostic.message =
-                format!("{name} has an ExecStop= alone, and nothing that stays active until then");
+                format!("{name} has only ExecStop=, and nothing keeps it active until the stop");
             diagnostic.hint = Some("RemainAfterExit=yes".to_owned());
         }
         findings.say(&REFUSED, at, diagnostic);
     }
     if service.kind == "oneshot" && matches!(&*service.restart, "always" | "on-success") {
-        let message = format!("Type=oneshot may not have Restart={}", service.restart);
+        let message = format!("Type=oneshot does not allow Restart={}", service.restart);
         findings.key(&REFUSED, at, ("Service", "Restart"), message);
     }
 }
@@ -73,7 +73,7 @@ fn forced(findings: &mut Findings<'_>, at: usize) {
     let unit = findings.unit(at);
     let oneshot = unit.service.as_ref().is_some_and(|service| service.kind == "oneshot");
     if oneshot && unit.loaded.last("Service", "RestartForceExitStatus").is_some() {
-        let message = "Type=oneshot may not have RestartForceExitStatus=";
+        let message = "Type=oneshot does not allow RestartForceExitStatus=";
         findings.key(&REFUSED, at, ("Service", "RestartForceExitStatus"), message);
     }
 }
@@ -91,7 +91,7 @@ fn place(findings: &mut Findings<'_>, at: usize) {
     let stem = loaded.name.full.rsplit_once('.').map_or("", |(stem, _)| stem);
     let named = if stem == "-" { String::new() } else { unescape(stem) };
     if assignment.value.starts_with('/') && written != named {
-        let mut diagnostic = assignment.whole(Severity::Error, format!("the name of the unit says /{named}"));
+        let mut diagnostic = assignment.whole(Severity::Error, format!("the unit's name implies /{named}"));
         diagnostic.hint = Some(format!("systemd-escape --path --suffix={} /{written}", loaded.name.kind));
         findings.say(&REFUSED, at, diagnostic);
     }
@@ -134,7 +134,7 @@ fn service(findings: &mut Findings<'_>, at: usize) {
     // systemd brings this one for whatever package brings its service.
     let awaits_a_package = loaded.name.full == "syslog.socket";
     if !there(&service) && !loaded.name.is_template() && !awaits_a_package {
-        let message = format!("there is no {service}: {} cannot be started", loaded.name.full);
+        let message = format!("{service} does not exist, so {} cannot be started", loaded.name.full);
         findings.say(&REFUSED, at, findings.graph.about(at, message));
     }
 }
@@ -148,18 +148,18 @@ fn names(findings: &mut Findings<'_>, at: usize) {
             continue;
         }
         let message = match &*a.key {
-            "User" | "Group" if !is_user(&value) => format!("\"{value}\" is no name of a user or group"),
+            "User" | "Group" if !is_user(&value) => format!("\"{value}\" is not a valid user or group name"),
             "SupplementaryGroups" => match value.split_whitespace().find(|name| !is_user(name)) {
-                Some(name) => format!("\"{name}\" is no name of a group"),
+                Some(name) => format!("\"{name}\" is not a valid group name"),
                 None => continue,
             },
-            "WorkingDirectory" if !is_directory(&value) => format!("{value} is no absolute path"),
+            "WorkingDirectory" if !is_directory(&value) => format!("{value} is not an absolute path"),
             _ => continue,
         };
         let mut diagnostic = a.whole(Severity::Error, message);
         let unquoted = value.trim_matches(['"', '\'']);
         if a.key == "WorkingDirectory" && is_directory(unquoted) {
-            diagnostic.hint = Some(format!("quotes belong to the path here: write {unquoted}"));
+            diagnostic.hint = Some(format!("the quotes become part of the path; write {unquoted}"));
         }
         findings.say(&REFUSED, at, diagnostic);
     }

@@ -11,40 +11,40 @@ const LIMIT_AT_ONCE: Pitfall = Pitfall {
     level: Level::Note,
     means: "Restarts follow each other so quickly that a one-second fault exhausts the start limit. The \
             unit then stays failed until it is started manually.",
-    remedy: "a longer RestartSec=, or a longer StartLimitIntervalSec= with more StartLimitBurst=",
+    remedy: "increase RestartSec=, or increase both StartLimitIntervalSec= and StartLimitBurst=",
 };
 const RESTART_STORM: Pitfall = Pitfall {
     name: "restart-storm",
     level: Level::Warning,
     means: "RestartSec=0 is set without a start limit. A unit that cannot start is restarted endlessly \
             without a pause.",
-    remedy: "a RestartSec= of 100ms at least",
+    remedy: "set RestartSec= to at least 100ms",
 };
 const LIMIT_NEVER: Pitfall = Pitfall {
     name: "limit-never",
     level: Level::Warning,
     means: "RestartSec= is so long that the start limit can never be reached.",
-    remedy: "StartLimitIntervalSec= longer than RestartSec= times StartLimitBurst=",
+    remedy: "make StartLimitIntervalSec= longer than RestartSec= times StartLimitBurst=",
 };
 const ON_FAILURE_NEVER: Pitfall = Pitfall {
     name: "on-failure-never",
     level: Level::Warning,
     means: "Before systemd 254, OnFailure= triggers only when restarts stop. This unit's start limit \
             cannot be reached, so it never triggers.",
-    remedy: "a start limit that is reached, or ExecStopPost= that looks at $SERVICE_RESULT",
+    remedy: "set a start limit that can be reached, or check $SERVICE_RESULT in ExecStopPost=",
 };
 const ON_FAILURE_OFTEN: Pitfall = Pitfall {
     name: "on-failure-each-crash",
     level: Level::Note,
     means: "Since systemd 254, OnFailure= triggers on every crash and again at the start limit. Earlier \
             releases trigger it only at the limit.",
-    remedy: "RestartMode=direct, or the hook on a unit without Restart=",
+    remedy: "use RestartMode=direct, or put the hook on a unit without Restart=",
 };
 const ON_SUCCESS_OFTEN: Pitfall = Pitfall {
     name: "on-success-each-restart",
     level: Level::Note,
     means: "systemd 252 also triggers OnSuccess= on systemctl stop and when a crashed unit is restarted.",
-    remedy: "ask for $MONITOR_EXIT_STATUS in the hook",
+    remedy: "check $MONITOR_EXIT_STATUS in the hook",
 };
 const REMAINS: Pitfall = Pitfall {
     name: "remains-instead-of-restart",
@@ -72,7 +72,7 @@ const STEPS_ALONE: Pitfall = Pitfall {
     level: Level::Error,
     means: "RestartSteps= and RestartMaxDelaySec= work only together. Either one alone is ignored, and the \
             delay does not grow.",
-    remedy: "both, or none",
+    remedy: "set both keys or neither",
 };
 const OLD_LIMIT: Pitfall = Pitfall {
     name: "limit-in-service",
@@ -107,11 +107,11 @@ pub fn unit(findings: &mut Findings<'_>, at: usize) {
     limit(findings, at);
     let old = |key: &&str| loaded.last("Service", key).is_some();
     if let Some(key) = ["StartLimitBurst", "StartLimitInterval"].into_iter().find(old) {
-        findings.key(&OLD_LIMIT, at, ("Service", key), format!("{key}= belongs into [Unit]"));
+        findings.key(&OLD_LIMIT, at, ("Service", key), format!("{key}= belongs in [Unit]"));
     }
     if service.remains && service.kind != "oneshot" && matches!(&*service.restart, "always" | "on-success") {
         let message = format!(
-            "when {own} ends well it is active (exited), and Restart={} is not obeyed",
+            "after a clean exit {own} is active (exited), and Restart={} has no effect",
             service.restart
         );
         findings.key(&REMAINS, at, ("Service", "RemainAfterExit"), message);
@@ -127,17 +127,17 @@ pub fn unit(findings: &mut Findings<'_>, at: usize) {
     {
         let other = &edge.name;
         if graph.release.0 >= 254 {
-            let message = format!("{other} is started at every crash of {own}, not only when it is given up");
+            let message = format!("{other} is started at every crash of {own}, not only when restarts stop");
             findings.say(&ON_FAILURE_OFTEN, at, graph.at(edge, message));
         } else if !service.limit_is_reached() {
-            let message = format!("{own} crashes and is restarted for ever: {other} is never started");
+            let message = format!("{own} is restarted forever when it crashes, so {other} is never started");
             findings.say(&ON_FAILURE_NEVER, at, graph.at(edge, message));
         }
     }
     if let Some(edge) =
         graph.edges_from(at, &["OnSuccess"]).next().filter(|_| service.restarts() && graph.release.0 < 254)
     {
-        let message = format!("{} is started at each crash of {own} too", edge.name);
+        let message = format!("{} is also started at each crash of {own}", edge.name);
         findings.say(&ON_SUCCESS_OFTEN, at, graph.at(edge, message));
     }
 }
@@ -158,8 +158,7 @@ fn triggered_once(findings: &mut Findings<'_>, at: usize) {
     let service = graph.find(&other).and_then(|to| graph.units[to].service.as_ref());
     let Some(key) = again.iter().find(|key| loaded.last(section, key).is_some()) else { return };
     if service.is_some_and(|service| service.remains) {
-        let message =
-            format!("{other} has RemainAfterExit=: it is started by this once, and then stays active");
+        let message = format!("{other} has RemainAfterExit=, so it is triggered once and then stays active");
         findings.key(&TIMER_ONCE, at, (section, key), message);
     }
 }
@@ -179,7 +178,7 @@ fn limit(findings: &mut Findings<'_>, at: usize) {
         // Or by woodward, which its units ask before each start.
         let counted = counted || loaded.last("X-Woodward", "Path").is_some();
         if service.delay.is_zero() && service.kind != "oneshot" && !counted && !loaded.only_sleeps() {
-            let message = format!("{own} is restarted without a pause and without an end");
+            let message = format!("{own} is restarted endlessly without a pause");
             findings.key(&RESTART_STORM, at, ("Service", "RestartSec"), message);
         }
         return;
@@ -191,7 +190,7 @@ fn limit(findings: &mut Findings<'_>, at: usize) {
             "StartLimitIntervalSec"
         };
         let message = format!(
-            "{starts} starts take {} at least, the limit counts {}: it is never reached",
+            "{starts} starts take at least {}, but the limit's interval is {}: it is never reached",
             show(service.delay.saturating_mul(starts)),
             show(interval)
         );
@@ -200,7 +199,7 @@ fn limit(findings: &mut Findings<'_>, at: usize) {
     let over = service.delay.saturating_mul(starts);
     if service.limit_is_reached() && over < HICCUP && service.kind != "oneshot" {
         let message = if over.is_zero() {
-            format!("a fault that lasts a moment uses up {starts} starts: {own} stays failed")
+            format!("a momentary fault uses up {starts} starts: {own} stays failed")
         } else {
             format!("a fault that lasts {} uses up {starts} starts: {own} stays failed", show(over))
         };
@@ -218,7 +217,7 @@ fn kill_signal(findings: &mut Findings<'_>, at: usize) {
     let message = match (listed("SuccessExitStatus"), listed("RestartForceExitStatus")) {
         (false, _) => format!("each stop leaves {own} failed (Result=signal)"),
         (true, false) if service.restart == "on-failure" => {
-            format!("{own} killed by SIGKILL from elsewhere counts as a clean end and is not restarted")
+            format!("an external SIGKILL counts as a clean exit, so {own} is not restarted")
         }
         _ => return,
     };

@@ -10,7 +10,7 @@ const SHELL_SYNTAX: Pitfall = Pitfall {
     level: Level::Warning,
     means: "A command line is not a shell script. Shell syntax such as pipes, >, &&, &, #, *, $(...) and \
             ${NAME:-default} is passed to the program literally.",
-    remedy: "/bin/sh -c '...' around the whole line",
+    remedy: "wrap the whole line in /bin/sh -c '...'",
 };
 
 pub const ALL: &[&Pitfall] = &[&SHELL_SYNTAX];
@@ -40,7 +40,7 @@ pub fn command(findings: &mut Findings<'_>, at: usize, a: &Assignment, command: 
     }
     if BUILTINS.contains(&&*command.program) {
         let hint = if name == "cd" { "WorkingDirectory=" } else { "" };
-        return say(program, format!("`{name}` is a word of the shell, no program"), hint);
+        return say(program, format!("`{name}` is shell syntax or a shell builtin, not a program"), hint);
     }
     for (index, word) in command.argv.iter().enumerate().skip(1) {
         let written = &a.value[word.range.clone()];
@@ -57,25 +57,29 @@ pub fn command(findings: &mut Findings<'_>, at: usize, a: &Assignment, command: 
 
 /// What a word would be to a shell, and what helps here.
 fn syntax(word: &str, last: bool, program: &str) -> Option<&'static str> {
-    const SCRIPT: &str = "/bin/sh -c '...' around the whole line";
-    const COMMENT: &str = "a comment has a line of its own";
+    const SCRIPT: &str = "wrap the whole line in /bin/sh -c '...'";
+    const COMMENT: &str = "put the comment on its own line";
     if word.contains(char::is_whitespace) {
         return None;
     }
     let colour = || word[1..].chars().all(|c| c.is_ascii_hexdigit());
     match word {
-        "&&" | "||" => Some("ExecStartPre= for the first one, or /bin/sh -c '...' around the whole line"),
+        "&&" | "||" => {
+            Some("move the first command to ExecStartPre=, or wrap the whole line in /bin/sh -c '...'")
+        }
         "|" | "|&" => Some(SCRIPT),
-        "&" if last => Some("leave it out: nobody waits for a service to end"),
+        "&" if last => Some("remove it; a service does not need to be put in the background"),
         "#" => Some(COMMENT),
         _ if word.starts_with('#') && !last && !colour() => Some(COMMENT),
-        _ if redirects(word) => Some("StandardOutput=append:FILE, or /bin/sh -c '...' around the whole line"),
+        _ if redirects(word) => {
+            Some("use StandardOutput=append:FILE, or wrap the whole line in /bin/sh -c '...'")
+        }
         _ if ["$(", "`", "=$(", "=`"].iter().any(|begin| word.starts_with(begin)) => Some(SCRIPT),
         _ if word.contains("=$(") => Some(SCRIPT),
         _ if has_default(word) => {
-            Some("Environment=NAME=default, which EnvironmentFile= goes over, and ${NAME}")
+            Some("set Environment=NAME=default, which EnvironmentFile= overrides, and use ${NAME}")
         }
-        _ if word.starts_with("~/") => Some("%h is the home directory of the manager's user"),
+        _ if word.starts_with("~/") => Some("use %h for the home directory of the service manager's user"),
         _ if word.contains('*') && TAKES_FILES.contains(&program) => Some(SCRIPT),
         _ => None,
     }

@@ -13,55 +13,55 @@ const BINDS_TO_LOSES: Pitfall = Pitfall {
     level: Level::Warning,
     means: "BindsTo= names a unit that systemd restarts after a delay (100ms by default). When that unit \
             crashes, the dependent unit is stopped and stays down, regardless of its own Restart=.",
-    remedy: "PartOf= and After=, with Wants= to pull it in: the restart is then passed on",
+    remedy: "use PartOf=, After= and Wants= instead, which propagate the restart",
 };
 const STOP_PROPAGATED_LOSES: Pitfall = Pitfall {
     name: "stop-propagated-loses",
     level: Level::Warning,
     means: "StopPropagatedFrom= names a unit that systemd restarts. When that unit crashes, the dependent \
             unit is stopped and stays down.",
-    remedy: "PartOf=, unless it is meant to end with it",
+    remedy: "use PartOf=, unless this unit should stay stopped",
 };
 const REQUIRES_FIRST_FAILURE: Pitfall = Pitfall {
     name: "requires-first-failure",
     level: Level::Warning,
     means: "Requires= and After= name a unit that may fail its first start and recover through Restart=. \
             The dependent unit then fails with \"dependency\" and is never started.",
-    remedy: "Wants= and After=; or, from systemd 254 on, RestartMode=direct in the other unit",
+    remedy: "use Wants= and After=; or, since systemd 254, set RestartMode=direct in the other unit",
 };
 const LIMIT_EATEN: Pitfall = Pitfall {
     name: "limit-eaten",
     level: Level::Warning,
     means: "Restarts propagated by PartOf=, Requires= or BindsTo= count toward the dependent unit's start \
             limit. It can fail with start-limit-hit without ever crashing.",
-    remedy: "StartLimitIntervalSec=0 in the dependent",
+    remedy: "set StartLimitIntervalSec=0 in the dependent unit",
 };
 const LIMIT_UNPINNED: Pitfall = Pitfall {
     name: "limit-unpinned",
     level: Level::Warning,
     means: "The start limit has no effect, because no other unit refers to this one and systemd does not \
             restart it. The unit is unloaded when it exits, which resets the count.",
-    remedy: "Wants= or After= this unit from one that stays loaded",
+    remedy: "name this unit in Wants= or After= of a unit that stays loaded",
 };
 const DIRECT_KEEPS: Pitfall = Pitfall {
     name: "direct-keeps-dependents",
     level: Level::Warning,
     means: "RestartMode=direct does not propagate restarts. Units linked by PartOf=, Requires= or BindsTo= \
             keep running while their dependency is replaced.",
-    remedy: "RestartMode=normal where dependents must follow",
+    remedy: "use RestartMode=normal if dependent units must also restart",
 };
 const UPHOLDS_UNDOES_STOP: Pitfall = Pitfall {
     name: "upholds-undoes-stop",
     level: Level::Note,
     means: "Upholds= starts the other unit whenever it is down, so systemctl stop is undone at once.",
-    remedy: "stop the unit that says Upholds= as well, or Wants= and Restart=",
+    remedy: "also stop the unit that has Upholds=, or use Wants= and Restart= instead",
 };
 const STOPS_UNNEEDED: Pitfall = Pitfall {
     name: "stops-unneeded",
     level: Level::Warning,
     means: "StopWhenUnneeded= is set, but no other unit wants or requires this one. It is stopped as soon \
             as it starts.",
-    remedy: "Wants= it from the unit that needs it; [Install] alone does so only while it is enabled",
+    remedy: "add Wants= to the unit that needs it; [Install] has that effect only while this unit is enabled",
 };
 
 const BINDS_TO_ENDED: Pitfall = Pitfall {
@@ -69,21 +69,21 @@ const BINDS_TO_ENDED: Pitfall = Pitfall {
     level: Level::Warning,
     means: "BindsTo= or Requisite= names a one-shot without RemainAfterExit=. The one-shot is inactive \
             again by the time the dependent unit would start, so that unit never starts.",
-    remedy: "RemainAfterExit=yes in the one-shot, or Requires= and After=",
+    remedy: "set RemainAfterExit=yes in the one-shot, or use Requires= and After=",
 };
 const DIRECTORY_SHARED: Pitfall = Pitfall {
     name: "runtime-directory-shared",
     level: Level::Warning,
     means: "Two services have the same RuntimeDirectory=. When one stops or restarts, systemd deletes the \
             directory, including the other service's files.",
-    remedy: "a directory for each, or RuntimeDirectoryPreserve=yes in both",
+    remedy: "give each service its own directory, or set RuntimeDirectoryPreserve=yes in both",
 };
 const RESTARTS_ALL: Pitfall = Pitfall {
     name: "target-restarts-all",
     level: Level::Warning,
     means: "A target Requires= a service, so it restarts when that service crashes. All units that are \
             PartOf= the target then restart too.",
-    remedy: "Wants= in the target",
+    remedy: "use Wants= in the target",
 };
 
 pub const ALL: &[&Pitfall] = &[
@@ -113,17 +113,17 @@ pub fn unit(findings: &mut Findings<'_>, at: usize) {
             "BindsTo" | "Requisite"
                 if service.kind == "oneshot" && !service.remains && graph.is_after(at, to) =>
             {
-                let message = format!("{other} has ended by then: {own} never comes up");
+                let message = format!("{other} has already exited by then, so {own} never starts");
                 findings.say(&BINDS_TO_ENDED, at, graph.at(edge, message));
             }
             "BindsTo" if delayed && !service.delay.is_zero() && !upheld(findings, at, to) => {
                 let message =
-                    format!("when {other} crashes and is restarted, {own} is stopped and stays dead");
+                    format!("when {other} crashes and is restarted, {own} is stopped and stays down");
                 findings.say(&BINDS_TO_LOSES, at, graph.at(edge, message));
             }
             "StopPropagatedFrom" if delayed && !findings.never_restarted(at) => {
                 let message =
-                    format!("when {other} crashes and is restarted, {own} is stopped and stays dead");
+                    format!("when {other} crashes and is restarted, {own} is stopped and stays down");
                 findings.say(&STOP_PROPAGATED_LOSES, at, graph.at(edge, message));
             }
             "Requires" | "Requisite"
@@ -262,7 +262,7 @@ fn limits(findings: &mut Findings<'_>, at: usize) {
     {
         let many = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
         let message = format!(
-            "{starts} crashes of {}{many} within {}: {} has used up its own start limit and stays dead",
+            "after {starts} crashes of {}{many} within {}, {} has used up its own start limit and stays down",
             graph.name(*to),
             crate::diagnostic::durations::show(interval),
             graph.name(at)
@@ -279,7 +279,7 @@ fn limits(findings: &mut Findings<'_>, at: usize) {
         } else {
             "StartLimitIntervalSec"
         };
-        let message = format!("{} is unloaded when it ends, and its count with it", graph.name(at));
+        let message = format!("{} is unloaded when it exits, which resets its start count", graph.name(at));
         findings.key(&LIMIT_UNPINNED, at, ("Unit", key), message);
     }
 }
@@ -303,7 +303,7 @@ fn unneeded(findings: &mut Findings<'_>, at: usize) {
     }
     if graph.naming(at, &["Wants", "Requires", "Requisite", "BindsTo", "Upholds"]).next().is_none() {
         let message =
-            format!("nothing here wants {}: it is stopped as soon as it is started", graph.name(at));
+            format!("none of these units wants {}, so it is stopped as soon as it starts", graph.name(at));
         findings.key(&STOPS_UNNEEDED, at, ("Unit", "StopWhenUnneeded"), message);
     }
 }

@@ -36,8 +36,10 @@ impl Reader<'_> {
                     Ok(home) => self.set("working_directory", string(&home)),
                     Err(why) => self.leave(directory, why),
                 },
-                Ok(path) if path == "~" => self.leave(directory, "write the home directory of its user"),
-                Ok(_) => self.leave(directory, "systemd refuses a path that is not absolute"),
+                Ok(path) if path == "~" => {
+                    self.leave(directory, "specify the path of the user's home directory")
+                }
+                Ok(_) => self.leave(directory, "systemd rejects a path that is not absolute"),
                 Err(why) => self.leave(directory, why),
             }
         }
@@ -55,7 +57,7 @@ impl Reader<'_> {
         }
         if !directories.is_empty() {
             if directories.iter().any(|path| path.starts_with("/run/")) {
-                self.remarks.push("directories in /run are not removed when it stops".to_owned());
+                self.remarks.push("directories in /run are not removed when the service stops".to_owned());
             }
             self.set("directories", list(&directories));
         }
@@ -90,10 +92,10 @@ impl Reader<'_> {
             self.take("StandardError").filter(|a| a.value != "inherit" && same.as_ref() != Some(&a.value))
             && !(error.value == "journal" && same.is_none())
         {
-            self.leave(error, "both streams go to one place");
+            self.leave(error, "standard output and standard error go to the same place");
         }
         if let Some(input) = self.take("StandardInput").filter(|a| a.value != "null") {
-            self.leave(input, "standard input is /dev/null or a pipe that never ends");
+            self.leave(input, "standard input is /dev/null or a pipe that stays open");
         }
     }
 
@@ -103,14 +105,14 @@ impl Reader<'_> {
             match values::size(&a.value) {
                 Some(u64::MAX) => self.set(ours, "\"infinity\""),
                 Some(bytes) => self.set(ours, string(&bytes.to_string())),
-                None => self.leave(a, "a share of the memory of the host"),
+                None => self.leave(a, "a percentage of the host's memory is not supported"),
             }
         }
         for (key, ours) in [("CPUWeight", "cpu_weight"), ("IOWeight", "io_weight")] {
             let Some(a) = self.take(key) else { continue };
             match a.value.parse::<u32>() {
                 Ok(number) => self.set(ours, number.to_string()),
-                Err(_) => self.leave(a, "no number"),
+                Err(_) => self.leave(a, "not a number"),
             }
         }
         if let Some(quota) = self.text("CPUQuota") {
@@ -121,7 +123,7 @@ impl Reader<'_> {
                 "infinity" if self.own => {}
                 "infinity" => self.set("tasks_max", "\"infinity\""),
                 number if number.parse::<u64>().is_ok() => self.set("tasks_max", number.to_owned()),
-                _ => self.leave(a, "a share of the tasks of the host"),
+                _ => self.leave(a, "a percentage of the host's task limit is not supported"),
             }
         }
         for (key, ours) in [("NoNewPrivileges", "no_new_privileges"), ("PrivateTmp", "private_tmp")] {
@@ -154,11 +156,13 @@ impl Reader<'_> {
             self.set("capabilities", list(has));
         }
         if !root && bounding.is_none() && has.is_some() {
-            self.remarks.push("nothing that it executes can get more capabilities than it has".to_owned());
+            self.remarks.push(
+                "programs that the service executes cannot gain more capabilities than it has".to_owned(),
+            );
         }
         if !root && bounding.is_some() && bounding != has {
             for a in loaded.many("Service", "CapabilityBoundingSet") {
-                self.leave(a, "a tree gives a service with a `user` what it lists, and nobody more");
+                self.leave(a, "in a tree, only a service with a `user` is granted the listed capabilities");
             }
         }
     }
@@ -206,7 +210,7 @@ impl Reader<'_> {
                 name
             }
         };
-        self.leave(dynamic, format!("a user has to be there: `adduser --system --group {name}`"));
+        self.leave(dynamic, format!("the user must exist; run `adduser --system --group {name}`"));
     }
 
     pub(super) fn sockets(&mut self) {

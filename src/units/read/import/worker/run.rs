@@ -50,7 +50,7 @@ impl Reader<'_> {
             fixed.iter().find(|(name, _)| SHARED.contains(&&**name) && !files.is_empty() && !self.own);
         if let Some((name, _)) = shared {
             self.remarks
-                .push(format!("{name} of `Environment=` goes over the files here, under systemd below them"));
+                .push(format!("{name} from `Environment=` overrides the environment files here; under systemd the files override it"));
         }
         if !files.is_empty() {
             self.set("environment_file", list(&files));
@@ -92,12 +92,12 @@ impl Reader<'_> {
             };
             match self.fill(path) {
                 Ok(path) if path.contains(['*', '?', '[']) => {
-                    self.leave(assignment, "a pattern: name the files that are there");
+                    self.leave(assignment, "patterns are not supported; list the files");
                 }
                 Ok(path) => {
                     if !may_miss {
                         let remark =
-                            format!("{path} may be missing here; for systemd that is a failed start");
+                            format!("{path} may be missing here; under systemd that fails the start");
                         self.remarks.push(remark);
                     }
                     files.push(format!("-{path}"));
@@ -173,7 +173,7 @@ impl Reader<'_> {
             lines.first().cloned()
         };
         if start.as_ref().is_some_and(|start| start.may_fail) && service.restarts() {
-            self.remarks.push("a failure of its command (`-`) counts as one here".to_owned());
+            self.remarks.push("a failure of its command is not ignored here, despite the `-`".to_owned());
         }
         match start.filter(|_| lines.len() == written) {
             // Another command in its place would be a service that runs and does nothing.
