@@ -1,7 +1,5 @@
 //! The URL of a mail server or webhook.
 
-use std::net::IpAddr;
-
 use percent_encoding::percent_decode_str;
 use url::Url;
 
@@ -33,7 +31,6 @@ impl Address {
 
     /// Returns whether traffic to this address stays on this host.
     pub(super) fn is_loopback(&self) -> bool {
-        self.host.eq_ignore_ascii_case("localhost")
-            || self.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+        crate::store::http::is_loopback(&self.host)
     }
 }

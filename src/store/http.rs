@@ -35,6 +35,11 @@ pub struct Place {
 }
 
 impl Place {
+    /// Returns whether requests leave this host without TLS.
+    pub(crate) fn is_exposed(&self) -> bool {
+        !self.secure && !is_loopback(&self.host)
+    }
+
     /// Reads `http://host[:port][/path]`, `https://...`; without a scheme it is plain. What is missing of the port is
     /// `port`, or, if that is `None`, the scheme's. Else what is wrong with it.
     pub fn read(text: &str, port: Option<u16>) -> Result<Place, String> {
@@ -193,9 +198,22 @@ fn spelled_out(error: &dyn std::error::Error) -> String {
     text
 }
 
+/// Returns whether traffic to this host name or address stays on this host.
+pub(crate) fn is_loopback(host: &str) -> bool {
+    host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_plain_http_to_another_host_is_exposed() {
+        let urls =
+            ["http://10.0.0.1", "https://10.0.0.1", "http://127.0.0.2", "http://[::1]", "http://localhost"];
+        let exposed = urls.map(|url| Place::read(url, None).unwrap().is_exposed());
+        assert_eq!(exposed, [true, false, false, false, false]);
+    }
 
     #[test]
     fn a_place_is_read_or_said_to_be_wrong() {

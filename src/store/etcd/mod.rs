@@ -219,6 +219,12 @@ impl Etcd {
         if places.is_empty() {
             return Err(OpenError::Nobody);
         }
+        // This is only a warning, because clusters that were set up this way must keep working after an upgrade.
+        if let Some((member, _)) = places.iter().find(|(_, place)| user.is_some() && place.is_exposed()) {
+            tracing::warn!(
+                "the etcd password is sent unencrypted to {member}; use https:// in the `etcd` setting"
+            );
+        }
         let secure = places.iter().any(|(_, place)| place.secure);
         let certificates = secure.then(|| tls.unwrap_or_default());
         let common = Arc::new(Common {
