@@ -273,7 +273,7 @@ fn command() -> clap::Command {
 /// Prints the help, the version or a usage error. `words` are the arguments without the program's name.
 fn refused(error: &clap::Error, words: &[OsString]) -> ExitCode {
     report::use_json(words.iter().take_while(|word| *word != "--").any(|word| word == "--json"));
-    let above = verbs(words.iter().cloned());
+    let above = || verbs(words.iter().cloned());
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
             report::print(&error.render().to_string());
@@ -291,6 +291,7 @@ fn refused(error: &clap::Error, words: &[OsString]) -> ExitCode {
             let failure = Failure::usage(format!("unknown command {word:?}"));
             let line = definition();
             let ours: Vec<&str> = help::visible(&line).map(clap::Command::get_name).chain(["help"]).collect();
+            let above = above();
             match hints::verb(word, &ours).filter(|_| above.is_empty()) {
                 Some(hint) => failure.hint(hint),
                 None => failure.hint(format!("woodward {above}--help lists the commands")),
@@ -301,7 +302,7 @@ fn refused(error: &clap::Error, words: &[OsString]) -> ExitCode {
             let text = error.render().to_string();
             let text = text.strip_prefix("error: ").unwrap_or(&text);
             let what: Vec<&str> = text.lines().take_while(|line| !line.is_empty()).map(str::trim).collect();
-            let hint = format!("woodward {above}--help shows the usage");
+            let hint = format!("woodward {}--help shows the usage", above());
             Failure::usage(format!("cannot read the command line: {}", what.join(" "))).hint(hint).report()
         }
     }
@@ -309,9 +310,10 @@ fn refused(error: &clap::Error, words: &[OsString]) -> ExitCode {
 
 /// The verbs a command line begins with, each with a blank behind it. What follows them may be in any encoding.
 fn verbs(words: impl Iterator<Item = OsString>) -> String {
-    let (mut at, mut verbs) = (definition(), String::new());
+    let program = definition();
+    let (mut at, mut verbs) = (&program, String::new());
     for word in words {
-        let Some(verb) = at.find_subcommand(&word).cloned() else { break };
+        let Some(verb) = at.find_subcommand(&word) else { break };
         verbs.push_str(&format!("{} ", verb.get_name()));
         at = verb;
     }
