@@ -96,7 +96,7 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &Settings, path: &str)
         vars.report.error(span, format!("{path}: {message}")).hint(hint.to_owned());
     };
     if let Some(entry) = own.entry("unit") {
-        refuse(entry.key_span, "remove one of the two", "one of the two runs it");
+        refuse(entry.key_span, "both `container` and `unit` are set", "remove one of the two");
     }
     let written = table.word("engine").and_then(Engine::of);
     let at = |key: &str| table.span(key).unwrap_or(span);

@@ -67,7 +67,7 @@ pub fn advise(vars: &mut Variables, own: &Table, settings: &Settings, plan: &Wor
                         span,
                         format!("{path} is relative to the directory in which `woodward run` is started"),
                     )
-                    .hint(format!("use {hint} for a path next to the tree file"));
+                    .hint(format!("{hint} for a path next to the tree file"));
             }
         }
     }
