@@ -19,10 +19,20 @@ fn a_path_that_fits_several_is_listed_and_nothing_is_done() {
 fn without_a_daemon_every_verb_says_so() {
     let bed = Bed::new();
     for verb in ["status", "is-up", "logs", "events"] {
-        check(&bed, &[verb], 69, &["cannot reach a daemon at ", "no such socket", "hint: woodward run FILE"]);
+        check(
+            &bed,
+            &[verb],
+            69,
+            &["cannot reach a daemon at ", "no such socket", "hint: start one with woodward run FILE"],
+        );
     }
     for verb in ["why", "start", "stop", "restart", "hold", "release"] {
-        check(&bed, &[verb, "web"], 69, &["cannot reach a daemon at ", "hint: woodward run FILE"]);
+        check(
+            &bed,
+            &[verb, "web"],
+            69,
+            &["cannot reach a daemon at ", "hint: start one with woodward run FILE"],
+        );
     }
 }
 
