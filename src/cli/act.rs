@@ -351,6 +351,10 @@ impl ProgressPrinter {
         if !self.wait && problem.is_none() {
             return format!("{path}: {} requested; not waiting for the result\n", self.verb);
         }
+        // The row was read before the signal could have had an effect, so it may already be out of date.
+        if self.verb == "signal" && problem.is_none() {
+            return String::new();
+        }
         let Some(row) = row else { return format!("{path} is gone\n") };
         let zone = clock::zone(now);
         let state = match row.state {

@@ -245,7 +245,8 @@ fn a_service_reloads_as_its_tree_says() {
     let (code, text) = told(&["reload", "a"]);
     assert_eq!(code, Some(0), "{text}");
     bed.wait("the signal", |bed| bed.read("a") == "hup\n");
-    assert!(told(&["signal", "t/a", "USR1"]).1.contains("sent SIGUSR1"));
+    let text = told(&["signal", "t/a", "USR1"]).1;
+    assert!(text.contains("sent SIGUSR1") && !text.contains("is up"), "{text}");
     bed.wait("the other signal", |bed| bed.read("a") == "hup\nusr1\n");
     assert_eq!(told(&["reload", "b"]).0, Some(0));
     assert_eq!(bed.read("b").trim(), bed.pid("t/b").to_string());
