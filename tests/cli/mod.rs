@@ -11,6 +11,7 @@ mod options;
 mod refusing;
 mod secrets;
 mod several;
+mod tutorial;
 
 use std::process::Output;
 
