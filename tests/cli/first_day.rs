@@ -35,7 +35,7 @@ fn who_went_along_is_not_restarted_twice() {
 #[test]
 fn shutdown_ends_everything_and_woodward_itself() {
     let mut bed = Bed::up(TREE);
-    check(&bed, &["shutdown", "nobody"], 64, &["cannot shut nobody down", "woodward status"]);
+    check(&bed, &["shutdown", "nobody"], 64, &["cannot shut down nobody", "woodward status"]);
     let pid = bed.pid("t/web");
     check(&bed, &["shutdown"], 0, &["stopped after", "t: stopped; woodward has exited"]);
     assert_eq!(bed.wait_for_the_end().code(), Some(0));

@@ -15,7 +15,8 @@ fn json_lines(bed: &Bed, args: &[&str], code: i32) -> Vec<Value> {
 
 #[test]
 fn a_dry_run_of_restart_or_stop_changes_nothing() {
-    let bed = Bed::up(&TREE.replace("id      = \"second\"", "id = \"second\"\nafter = [\"first\"]"));
+    let tree = TREE.replace("strategy =", "order = \"dependencies\"\nstrategy =");
+    let bed = Bed::up(&tree.replace("id      = \"second\"", "id = \"second\"\nafter = [\"first\"]"));
     let pids = || [bed.pid("t/pair/first"), bed.pid("t/pair/second")];
     let before = pids();
     let text = bed.ask(&["restart", "--dry-run", "first", "second"]);

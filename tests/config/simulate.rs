@@ -46,7 +46,8 @@ fn a_simulation_tells_cause_and_effects_on_a_clock_from_0() {
     let expected = "
      0.103  t         3 of 3 up
     10.103  b         ended: SIGKILL, not sent by woodward
-    10.103  b         rest_for_one: also restarts 1 sibling; restart 1 of 1 in 1m
+    10.103  b         rest_for_one: also restarts 1 sibling; restart 1 of 1 in
+                      1m
     10.103  c         restarts together with b
     10.103  c         asked to stop: SIGTERM, 5s
     10.123  c         ended: exit 0; no processes left

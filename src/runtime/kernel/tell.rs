@@ -121,6 +121,14 @@ impl Kernel {
         let engine = &self.engine;
         let scene = FactContext { at: *at, now: *now, path: &|id| engine.path(id) };
         let mut line = FactLine::of(fact, &scene, &extras);
+        // A shutdown has no event of its own, so its reason goes on the request to stop each tree.
+        if let Some(who) = extras.who.filter(|who| who.text.is_some())
+            && line.is(FactKind::Asked)
+            && !line.path.contains('/')
+        {
+            line.text = format!("{} by {who}", line.text);
+            line = line.wanted_by(who);
+        }
         if fact.what == What::Ready {
             // It says what was asked.
             line.text = hide(secrets, &line.text);
