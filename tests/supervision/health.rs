@@ -253,7 +253,7 @@ fn a_service_reloads_as_its_tree_says() {
     let (code, text) = told(&["reload", "c"]);
     assert!(code == Some(1) && text.contains("cannot reload t/c: false: exit 1"), "{code:?} {text}");
     let (code, text) = told(&["reload", "d"]);
-    assert!(code == Some(64) && text.contains("hint: reload = "), "{code:?} {text}");
+    assert!(code == Some(64) && text.contains("hint: add reload = "), "{code:?} {text}");
     let (code, text) = told(&["signal", "t", "SIGHUP"]);
     assert!(code == Some(64) && text.contains("it is not a service"), "{code:?} {text}");
     assert_eq!(facts(&bed, "t/a", "reloaded").len() + facts(&bed, "t/a", "signalled").len(), 2);
