@@ -314,13 +314,13 @@ fn curl_is_answered_in_json_also_when_it_is_wrong() {
     check(s, "GET /v1/find?path=bb", "200", "\"nearest\":\"t/g/b\"");
     check(s, "GET /v1/status/a", "409", "\"paths\":[\"t/a\",\"t/g/a\"]");
     check(s, "GET /v1/why", "400", "`path=` is missing");
-    check(s, "GET /v1/logs?n=many", "400", "not a number");
+    check(s, "GET /v1/logs?n=many", "400", "expected a number");
     check(s, "GET /v1/up?pat=t", "400", "unknown `pat=`");
     check(s, "GET /v2/status", "400", "no such endpoint");
     check(s, "GET /v1/stop?path=b", "400", "method not allowed");
     check(s, "POST /v1/status", "400", "method not allowed");
     check(s, "POST /v1/explode?path=b", "400", "unknown command \\\"explode\\\"");
-    check(s, "POST /v1/hold?path=b&for=long", "400", "not a time such as 2h");
+    check(s, "POST /v1/hold?path=b&for=long", "400", "expected a time such as 2h");
     check(s, "POST /v1/stop?path=a", "409", "\"hint\":\"use a longer path\"");
 }
 
