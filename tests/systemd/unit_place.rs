@@ -254,5 +254,5 @@ fn a_broken_tree_writes_nothing_and_ends_with_78() {
     assert!(!fixture.units().exists());
     fixture.check("generate", &["--mode", "nativ"], 64, &["native, supervised, auto"]);
     fixture.check("generate", &["--accept", "x"], 64, &["one of "]);
-    fixture.check("generate", &["--systemd", "249"], 64, &["from 252 on"]);
+    fixture.check("generate", &["--systemd", "249"], 64, &["252 or later"]);
 }
