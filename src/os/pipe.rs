@@ -9,7 +9,7 @@
 //!
 //! ```text
 //! segment file:  magic u64 | consumed u64 | thrown away by the keeper u64 | writer 2 x u64 |
-//!                mark: consumed u64, number of the line there u64 | up to byte 64 | bytes ...
+//!                mark: consumed u64, number of the line there u64 | start of the writer's output u64 | bytes ...
 //! ```
 //!
 //! The mark says the place again, together with the number of the line that begins there: both are written at once, so
@@ -53,6 +53,8 @@ pub struct LogPipe {
     base: u64,
     /// Number of the first line not yet consumed.
     line: u64,
+    /// The place at which the output of the last writer starts. Anything up to [`DATA`] means that all bytes are its output.
+    writer_start: u64,
     shared: Option<Shared>,
 }
 
@@ -94,6 +96,8 @@ const WRITER: u64 = 24;
 const CAPACITY: i32 = 256 << 10;
 /// Place of the mark.
 const MARK: u64 = 40;
+/// Place of the start of the last writer's output. It is 0 in the segments of earlier releases.
+const WRITER_START: u64 = 56;
 /// Bytes kept of what is consumed.
 const TAIL: u64 = 4 << 10;
 /// Holes are made of whole pages.
@@ -142,6 +146,8 @@ impl LogPipe {
         let (consumed, line) = first_unconsumed(&segment)?;
         let base = 0u64.wrapping_sub(consumed);
         let shared = os.map(|os| Shared::new(os, &reader, &segment)).transpose()?;
+        let writer_start = u64::from_le(drain::read_word(segment.as_raw_fd(), WRITER_START));
+        let writer_start = writer_start.min(segment.metadata()?.len());
         let pipe = LogPipe {
             fifo: reader,
             writer,
@@ -152,6 +158,7 @@ impl LogPipe {
             solid: false,
             base,
             line,
+            writer_start,
             shared,
         };
         if let Some((_, generation)) = removed
@@ -184,6 +191,26 @@ impl LogPipe {
     pub fn set_writer(&self, who: [u64; 2]) -> io::Result<()> {
         let bytes = [who[0].to_le_bytes(), who[1].to_le_bytes()].concat();
         self.segment.write_all_at(&bytes, WRITER)
+    }
+
+    /// Stores the position at which the output of the next writer starts, so that the next daemon does not take older lines for
+    /// that writer's.
+    pub(crate) fn set_writer_start(&mut self, position: u64) -> io::Result<()> {
+        self.store_writer_start(position.wrapping_sub(self.base))
+    }
+
+    fn store_writer_start(&mut self, place: u64) -> io::Result<()> {
+        if place.max(DATA) == self.writer_start.max(DATA) {
+            return Ok(());
+        }
+        self.writer_start = place;
+        self.segment.write_all_at(&place.to_le_bytes(), WRITER_START)
+    }
+
+    /// Returns the position at which the output of the last writer starts, or `None` if the segment has no older bytes. The position
+    /// is negative if an earlier daemon consumed that byte.
+    pub(crate) fn writer_start(&self) -> Option<i64> {
+        (self.writer_start > DATA).then(|| self.base.wrapping_add(self.writer_start).cast_signed())
     }
 
     /// Who wrote last, perhaps for an earlier daemon; zeros: nobody was remembered.
@@ -325,6 +352,7 @@ impl LogPipe {
             (self.next, self.consumed, self.punched) = (DATA + TAIL, DATA + TAIL, DATA);
             // First the header: a reader that dies in between repeats, it does not lose.
             self.write_header()?;
+            self.store_writer_start(self.writer_start.saturating_sub(end - DATA - TAIL))?;
             return self.segment.set_len(DATA + TAIL);
         }
         self.write_header()?;

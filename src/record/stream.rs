@@ -165,7 +165,7 @@ pub(super) struct Intake {
     marks: VecDeque<(u64, Turn)>,
     /// The logger holds an unfinished line, or has losses to say.
     pub(super) pending: bool,
-    /// The position at which the output of the current generation begins, if this daemon started it.
+    /// The position at which the output of the current generation begins, or `i64::MIN` if there is no older output.
     began: i64,
     /// The generation that exited last, and the positions between which its output is.
     finished: (u64, i64, i64),
@@ -190,7 +190,13 @@ impl Intake {
         // A child that an earlier daemon started goes on under its own generation.
         let [generation, incident] = pipe.last_writer();
         let turn = Turn { generation, incident, ended: false };
-        Intake { pipe, turn, marks: VecDeque::new(), pending: false, began: i64::MIN, finished: (0, 0, 0) }
+        let began = pipe.writer_start().unwrap_or(i64::MIN);
+        // Unread bytes in front of its output are from an earlier generation, whose number is not stored.
+        let (turn, marks) = match began {
+            1.. => (Turn::default(), VecDeque::from([(began.cast_unsigned(), turn)])),
+            _ => (turn, VecDeque::new()),
+        };
+        Intake { pipe, turn, marks, pending: false, began, finished: (0, 0, 0) }
     }
 
     /// From here on it is the next one's. Whether the logger has to do something about it now.
@@ -204,6 +210,7 @@ impl Intake {
             self.finished = (next.generation, self.began, end);
         } else if next.generation != self.last_turn().generation || self.last_turn().ended {
             self.began = end;
+            let _ = self.pipe.set_writer_start(end.cast_unsigned());
         }
         // Without it the next daemon would not know whose lines they are; they would still be there.
         let _ = self.pipe.set_writer([next.generation, next.incident]);
@@ -231,14 +238,18 @@ impl Intake {
     }
 
     /// Fills `ring` with the last lines that an earlier daemon passed on. `times` has the number, time and generation of those
-    /// lines if that daemon saved them. Any other line gets the time 0, which means unknown, and the last writer's generation.
+    /// lines if that daemon saved them. Any other line gets the time 0, which means unknown, and the last writer's generation. A line that is
+    /// older than that writer gets generation 0, so that it cannot satisfy its `ready.log`.
     pub(super) fn restore(&self, ring: &mut Ring, times: &[(u64, u64, u64)]) -> io::Result<()> {
         let (bytes, _) = self.pipe.tail()?;
         let lines = memchr::memchr_iter(b'\n', &bytes).count() as u64;
         let first = self.pipe.first_line().saturating_sub(lines);
+        let older = (bytes.len() as i64).saturating_add(self.began).clamp(0, bytes.len() as i64) as usize;
+        let first_own = first + memchr::memchr_iter(b'\n', &bytes[..older]).count() as u64;
         each_line(&bytes, first, false, &mut |seq, text| {
             let saved = times.binary_search_by_key(&seq, |saved| saved.0).map(|at| times[at]);
-            let (_, at, generation) = saved.unwrap_or((seq, 0, self.turn.generation));
+            let writer = if seq < first_own { 0 } else { self.turn.generation };
+            let (_, at, generation) = saved.unwrap_or((seq, 0, writer));
             ring.push(seq, at, generation, text);
         });
         Ok(())

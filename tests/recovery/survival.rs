@@ -491,3 +491,24 @@ fn everything_is_shown_as_it_was_after_the_death_of_the_daemon() {
     assert_eq!(shown(&bed), before);
     bed.stop();
 }
+
+#[test]
+fn a_ready_line_of_the_previous_process_does_not_count_after_a_daemon_crash() {
+    let bed = Bed::up(
+        r#"
+        id = "t"
+        [[child]]
+        id = "a"
+        command = ["sh", "-c", "[ -e slow ] || echo rdy; echo started; exec sleep 1000"]
+        ready = { log = "rdy", within = "2s" }
+        limit = { intensity = 1 }
+        "#,
+    );
+    bed.write("slow", "");
+    kill(bed.pid("t/a"), libc::SIGKILL);
+    bed.wait("the second process", |bed| bed.ask(&["logs", "a"]).matches("started").count() == 2);
+    kill_the_daemon(&bed);
+    bed.wait("the start to end", |bed| ["up", "parked"].contains(&bed.state("t/a").as_str()));
+    assert_eq!(bed.state("t/a"), "parked");
+    bed.stop();
+}
