@@ -94,7 +94,7 @@ impl Output<'_> {
         let mut facts: Vec<FactLine> = answers.into_iter().flatten().collect();
         facts.sort_by_key(|fact| (fact.at, fact.seq));
         self.print(&facts);
-        if !self.args.follow {
+        if !self.args.follow || self.filter.has_ended() {
             return Ok(());
         }
         // The stream begins with the events in memory, so nothing that happened in the meantime is missed.

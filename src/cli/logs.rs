@@ -125,7 +125,7 @@ fn from_daemons(args: &Args, filter: &Filter, client: &Client, queries: &[Query<
         memory[memory.len().saturating_sub(most)..].iter().for_each(|line| printer.line(line));
         printer.flush();
     }
-    if !args.follow {
+    if !args.follow || filter.has_ended() {
         return Ok(());
     }
     // The stream begins with the lines in memory, so nothing that arrived in the meantime is missed.
@@ -182,7 +182,12 @@ fn from_histories(args: &Args, filter: &Filter, known: Vec<Last>, paths: &[Strin
     });
     let stores: Vec<Store> = stores.collect();
     let crashes = facts().filter(|fact| paths::contains(paths, &fact.path));
-    let mut lines: Vec<Line> = crashes.flat_map(|fact| fact.last_lines()).collect();
+    // A failed start stores the same lines in two events, so only one event per generation counts.
+    let by_generation = crashes.map(|fact| fact.last_lines());
+    let by_generation: BTreeMap<_, _> = by_generation
+        .filter_map(|lines| Some(((lines.first()?.path.clone(), lines[0].generation), lines)))
+        .collect();
+    let mut lines: Vec<Line> = by_generation.into_values().flatten().collect();
     lines.sort_by_key(|line| line.at);
     let search = Search::new(filter, &stores, lines, || known.into_iter().map(|last| last.all).collect());
     print(args, filter, search, &mut Printer::new(args.json, paths));

@@ -165,3 +165,17 @@ fn logs_and_events_take_patterns_several_paths_and_filters() {
     }
     bed.stop();
 }
+
+#[test]
+fn following_a_range_that_has_ended_returns() {
+    let bed = Bed::up("id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n");
+    for command in ["logs", "events"] {
+        let mut follow = bed.command();
+        follow.args([command, "-f", "--until", "1h"]).stderr(std::process::Stdio::null());
+        let mut follower = follow.spawn().expect("woodward starts");
+        let status =
+            crate::support::wait::until_some(command, || follower.try_wait().expect("it is our child"));
+        assert!(status.success());
+    }
+    bed.stop();
+}

@@ -70,6 +70,11 @@ impl Filter {
         self.since > 0 || self.until < u64::MAX
     }
 
+    /// Returns whether the range ends in the past, so that there is nothing to follow.
+    pub fn has_ended(&self) -> bool {
+        self.until < clock::wall()
+    }
+
     /// Returns whether any option was given.
     pub fn is_set(&self) -> bool {
         self.has_range() || self.grep.is_some()
