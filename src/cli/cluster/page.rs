@@ -150,7 +150,7 @@ fn is_locked_out(sheet: &Sheet) -> bool {
 
 /// What helps a node that may run nothing.
 fn remedy(sheet: &Sheet) -> String {
-    let confirm = "if that was intended, run `woodward cluster confirm --etcd` on one node";
+    let confirm = "if that was done on purpose, run `woodward cluster confirm --etcd` on one node";
     match sheet.absence {
         Some(Away::StoreOlder) => format!("etcd was restored or emptied; {confirm}"),
         Some(Away::StoreReplaced) => format!("etcd was restored or moved; {confirm}"),
