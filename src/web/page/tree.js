@@ -115,7 +115,7 @@ export function tree(known) {
       whole.add(node.row.path);
       render();
     };
-    const button = el("button", { type: "button", class: "more", onclick: show }, `${rest} more are healthy`);
+    const button = el("button", { type: "button", class: "more", onclick: show }, `${rest} more need no attention`);
     button.style.setProperty("--depth", String(node.depth + 1));
     return button;
   }
@@ -155,8 +155,12 @@ export function tree(known) {
     const unwell = roots.filter((root) => root.row.condition !== "healthy");
     const conditions = unwell.map((root) => `${root.row.path}: ${root.row.condition}. `).join("");
     const isKnown = roots.every((root) => root.row.condition !== "unknown");
-    const count = unwell.length === 0 ? `All ${all} services are healthy.` : isKnown ? `${up} of ${all} services are up.` : "";
-    put(sentence, known.rows.length === 0 ? "No tree is running." : conditions + count, held ? ` ${held} held by an operator.` : "");
+    // Services that wait for a manual start are not part of `all`.
+    const manual = known.rows.filter((row) => row.manual && !row.services).length;
+    const well = all > 0 ? `All ${all} services are healthy.` : "No service is running.";
+    const count = unwell.length === 0 ? well : isKnown ? `${up} of ${all} services are up.` : "";
+    put(sentence, known.rows.length === 0 ? "No tree is running." : conditions + count,
+      manual ? ` ${manual} waiting for a manual start.` : "", held ? ` ${held} held by an operator.` : "");
     element.classList.toggle("well", unwell.length === 0);
     const now = Date.now() + known.ahead;
     const back = known.rows

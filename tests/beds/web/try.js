@@ -140,7 +140,7 @@ const things = {
 
   /** Finds one of very many by its name, and has folded the others. */
   async many(page, path) {
-    await page.getByText(/All \d{4} services are healthy/).waitFor();
+    await page.getByText("No service is running. 1000 waiting for a manual start.").waitFor();
     const lines = await page.getByRole("treeitem").count();
     if (lines > 100) throw new Error(`${lines} lines are shown of a forest that is well`);
     await page.keyboard.press("/");
