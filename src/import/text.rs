@@ -25,7 +25,7 @@ fn utf_8(bytes: &[u8]) -> Result<String, String> {
     let line = |at: usize| bytes[..at].iter().filter(|byte| **byte == b'\n').count() + 1;
     if let Some(at) = bytes.iter().position(|byte| *byte == 0) {
         return Err(format!(
-            "line {}: found a zero byte: the file is binary, or UTF-16 without a byte order mark",
+            "line {}: a zero byte: the file is binary, or UTF-16 without a byte order mark",
             line(at)
         ));
     }
