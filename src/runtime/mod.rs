@@ -1,4 +1,5 @@
-//! The runtime: the kernel actor that owns the engine, and one worker actor per running child.
+//! The runtime: the kernel actor that owns the engine, and a worker actor for each child that has something to run or probe
+//! beside its process.
 //!
 //! * [`kernel`]: takes what has happened, asks the engine, carries out what it decides; never waits for a child.
 //! * [`worker`]: one generation of one child: hooks, process, readiness, stop ladder, end.
