@@ -66,9 +66,18 @@ impl Engine {
         let comes_first = |&c: &ChildIx| {
             pools.contains_key(&pool(c)) || needed.contains(&self.child[c].path) || is_earlier_oneshot(c)
         };
-        let at = again.iter().copied().filter(comes_first).collect();
+        // A roll that continues an earlier one, after a daemon restart or a repeated apply, waits where that one waited.
+        let unfinished: Vec<ChildIx> =
+            self.children(n).filter(|&c| self.is_unfinished(self.child[c].path)).collect();
+        let at = again.iter().chain(&unfinished).copied().filter(comes_first).collect();
+        let is_replaced = |c: &ChildIx| {
+            pools.contains_key(&pool(*c))
+                && !again.contains(c)
+                && self.child[*c].key == self.child[*c].wanted_key
+        };
+        let canary = unfinished.into_iter().find(is_replaced);
         let left = instances.into_iter().map(|c| (c, self.child[c].generation)).collect();
-        let roll = Roll { left, at, canary: None, token: Some(token), incident: self.cause };
+        let roll = Roll { left, at, canary, token: Some(token), incident: self.cause };
         self.nodes[n].roll = Some(Box::new(roll));
         self.wake(n);
     }

@@ -69,6 +69,19 @@ impl Engine {
         self.places[id].child.is_some_and(|c| self.child[c].st == ChildStatus::Parked && self.is_on_trial(c))
     }
 
+    /// Returns whether an apply has started a path, or is about to, and the path has not come up yet or has failed its trial.
+    #[doc(hidden)]
+    pub fn is_unfinished(&self, id: PathId) -> bool {
+        let Some(c) = self.places[id].child.filter(|&c| !self.is_held(c)) else { return false };
+        let trial = self.child[c].trial_at(self.now);
+        match self.child[c].st {
+            ChildStatus::Waiting => matches!(trial, Trial::Next | Trial::Starting),
+            ChildStatus::Starting | ChildStatus::Up { .. } => trial == Trial::Starting,
+            ChildStatus::Parked => self.is_on_trial(c),
+            _ => false,
+        }
+    }
+
     /// Sets the trials of these paths as soon as the next `Apply`, `AddTree` or `adopt` has made the paths known.
     #[doc(hidden)]
     pub fn expect_trials(&mut self, trials: Vec<(String, Trial)>) {
