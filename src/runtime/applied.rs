@@ -265,6 +265,11 @@ impl Applied {
         self.outdated.insert((path.to_owned(), generation));
     }
 
+    /// Records that a generation runs what is planned again.
+    pub(super) fn mark_current(&mut self, path: &str, generation: u64) {
+        self.outdated.remove(&(path.to_owned(), generation));
+    }
+
     /// Generations that are gone need not be remembered.
     pub(super) fn retain(&mut self, lives: impl Fn(u64) -> bool) {
         self.outdated.retain(|(_, generation)| lives(*generation));

@@ -99,6 +99,8 @@ impl Kernel {
         for path in forecast.paths.iter().filter(|path| path.generation != 0 && !path.supervisor) {
             if path.changed.iter().any(|changed| changed.change.effect == Effect::Restart) {
                 applied.outdate(&path.path, path.generation);
+            } else if path.what == What::Stay && self.is_plan_known(path) {
+                applied.mark_current(&path.path, path.generation);
             }
         }
         applied.keep()?;
@@ -206,6 +208,12 @@ impl Kernel {
             }
             self.applied.store(Arc::new(applied));
         }
+    }
+
+    /// Returns whether this daemon knows what a running service was started with. Of an outdated service that it has adopted, it
+    /// knows only that the service is outdated.
+    fn is_plan_known(&self, path: &PathForecast) -> bool {
+        self.live.get(&Gen(path.generation)).is_some_and(|live| self.table.is_of_plan(&path.path, live.key))
     }
 
     fn has_failed_trial(&self, path: &str) -> bool {
