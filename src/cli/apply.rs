@@ -107,10 +107,11 @@ pub(super) fn follow(
         let mut printer: Option<ProgressPrinter> = None;
         let mut forecasts: Vec<Forecast> = Vec::new();
         let mut running: Vec<(String, bool)> = Vec::new();
-        let mut is_rolling_back = false;
+        let (mut is_rolling_back, mut has_outcome) = (false, false);
         wait.for_text("the daemon to read the tree files and run `before_apply`, after any earlier apply");
         let streamed = client.stream(&Method::POST, vec![(endpoint, uri.to_owned())], |json| {
             let step: Step = serde_json::from_str(json).map_err(|error| misread(&error))?;
+            has_outcome |= matches!(step, Step::Outcome { .. });
             let text = match step {
                 Step::Forecast(forecast) => {
                     let mut text = printer.as_mut().map(ProgressPrinter::close).unwrap_or_default();
@@ -165,12 +166,31 @@ pub(super) fn follow(
             Ok(()) => printer.map_or(Ok(()), ProgressPrinter::end),
             Err(problem) => Err(problem.into()),
         };
-        if let Err(failure) = ended {
+        if let Err(mut failure) = ended {
+            if uri.contains("&rollback=true")
+                && !uri.contains("dry_run=true")
+                && !forecasts.is_empty()
+                && !has_outcome
+            {
+                failure = without_rollback(failure, is_rolling_back);
+            }
             failure.report();
             worst = if worst == Code::Done { failure.code } else { worst };
         }
     }
     Ok(worst)
+}
+
+/// Explains what became of `--rollback` when the daemon went away. Its successor finishes only a rollback that had begun.
+fn without_rollback(mut failure: Failure, is_rolling_back: bool) -> Failure {
+    if is_rolling_back {
+        failure.message.push_str("; the rollback had begun, and the next daemon continues it");
+        return failure.hint("check the result with woodward status");
+    }
+    failure.message.push_str("; the new configuration stays in effect, and no rollback was done");
+    failure.hint(
+        "repeat the command to wait and roll back on failure, or go back now with woodward apply --undo",
+    )
 }
 
 /// Returns the last lines for a running tree: which changes are not in effect yet, and which services are not up.

@@ -121,6 +121,10 @@ pub trait DaemonApi: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<Vec<Reload>, Refused>> + Send {
         std::future::ready(Err(Refused::Closed))
     }
+    /// Returns the paths of a tree that an apply has started and that have not come up.
+    fn unfinished(&self, _tree: String) -> impl Future<Output = Vec<String>> + Send {
+        std::future::ready(Vec::new())
+    }
     /// Undoes the last apply, provided that it changed one of these trees.
     fn roll_back(
         &self,
@@ -266,6 +270,10 @@ impl DaemonApi for Handle {
 
     async fn remove_tree(&self, tree: String, dry: bool, who: Who) -> Result<Vec<Reload>, Refused> {
         Ok(vec![self.remove_tree(tree, dry, who).await?])
+    }
+
+    async fn unfinished(&self, tree: String) -> Vec<String> {
+        self.unfinished(tree).await
     }
 
     async fn roll_back(&self, trees: Vec<String>, who: Who) -> Result<Vec<Reload>, Refused> {

@@ -122,8 +122,9 @@ async fn respond<H: DaemonApi>(
     let (sender, response) = follow::lines();
     let (accept, accepted) = oneshot::channel();
     let facts = daemon.follow_facts();
-    let run =
-        Run { daemon, who, facts, sender, accept: Some(accept), dry, wait, timeout, began: Instant::now() };
+    let takes_over = !matches!(request, Request::Change(Wanted::Set(_)) | Request::Remove(_));
+    let (accept, began) = (Some(accept), Instant::now());
+    let run = Run { daemon, who, facts, sender, accept, dry, wait, takes_over, timeout, began };
     tokio::spawn(run.serve(request, rollback));
     accepted.await.unwrap_or_else(|_| Err(problem(&Refused::Closed)))?;
     Ok(response)
@@ -139,6 +140,8 @@ struct Run<H> {
     accept: Option<oneshot::Sender<Result<(), Problem>>>,
     dry: bool,
     wait: bool,
+    /// Whether it also waits for the services that an earlier apply has started and that have not come up.
+    takes_over: bool,
     timeout: Option<Duration>,
     /// When the timeout began to run.
     began: Instant,
@@ -150,11 +153,13 @@ struct Failure {
     lines: Vec<Line>,
     /// The apply itself left services down, so an undo would help.
     calls_for_undo: bool,
+    /// The service that failed, and a description of the failure that is still true after a rollback.
+    culprit: Option<(String, String)>,
 }
 
 impl From<Problem> for Failure {
     fn from(problem: Problem) -> Failure {
-        Failure { problem, lines: Vec::new(), calls_for_undo: false }
+        Failure { problem, lines: Vec::new(), calls_for_undo: false, culprit: None }
     }
 }
 
@@ -174,8 +179,19 @@ impl<H: DaemonApi> Run<H> {
         for failure in outcomes.iter_mut().filter_map(|(_, failure)| failure.as_mut()) {
             let problem = &mut failure.problem;
             match &rolled_back {
+                _ if !failure.calls_for_undo && rollback && problem.code == 75 => {
+                    problem.error.push_str("; no rollback was done");
+                    problem.hint =
+                        Some("check woodward status, and go back with woodward apply --undo".to_owned());
+                }
                 _ if !failure.calls_for_undo => {}
-                Some(Ok(())) => problem.error.push_str("; rolled back to the previous configuration"),
+                Some(Ok(())) => {
+                    if let Some((path, history)) = &failure.culprit {
+                        problem.error = format!("cannot apply: {history}");
+                        problem.hint = Some(self.hint_after_rollback(path));
+                    }
+                    problem.error.push_str("; rolled back to the previous configuration");
+                }
                 Some(Err(also)) => {
                     problem.error.push_str(&format!("\nthe rollback failed too: {}", also.error))
                 }
@@ -188,6 +204,16 @@ impl<H: DaemonApi> Run<H> {
         }
         for (tree, failure) in outcomes {
             self.send_outcome(tree, failure).await;
+        }
+    }
+
+    /// Says where the failure of `path` can be examined. `why` would only describe the restored release.
+    fn hint_after_rollback(&self, path: &str) -> String {
+        match self.daemon.view().row(path) {
+            Some(_) => format!("find the cause with woodward events {path} and woodward logs {path}"),
+            None => format!(
+                "the rollback removed {path}; to examine it, apply again without --rollback and run woodward why {path}"
+            ),
         }
     }
 
@@ -275,7 +301,10 @@ impl<H: DaemonApi> Run<H> {
     ) -> Result<(), Failure> {
         let tree = &forecast.tree;
         let plan = self.daemon.heads().into_iter().find(|plan| *plan.tree.id == **tree);
-        let expected = Expected::new(forecast, plan.as_deref(), last_generation);
+        let mut expected = Expected::new(forecast, plan.as_deref(), last_generation);
+        if self.takes_over {
+            expected.add(self.daemon.unfinished(tree.clone()).await);
+        }
         let interrupted = |why: &str| Problem::new(75, format!("cannot finish applying {tree}: {why}"));
         let mut is_carried_out = false;
         loop {
@@ -294,18 +323,28 @@ impl<H: DaemonApi> Run<H> {
             let progress = expected.progress(&self.daemon.view(), is_carried_out);
             self.pass_on_facts(trees).await;
             match progress {
-                Progress::Done => return Ok(()),
+                Progress::Done => {
+                    // The children of a supervisor that an earlier apply added are known only once it has started.
+                    if !self.takes_over || !expected.add(self.daemon.unfinished(tree.clone()).await) {
+                        return Ok(());
+                    }
+                }
                 Progress::Waiting(what) if self.deadline().is_some_and(|at| at <= Instant::now()) => {
                     let problem =
                         interrupted(&self.timed_out(&what)).hint("check the result with woodward status");
                     return Err(Failure { calls_for_undo: true, ..problem.into() });
                 }
                 Progress::Waiting(_) => {}
-                Progress::Failed { why, path, generation } => {
+                Progress::Failed { why, history, path, generation } => {
                     let problem = Problem::new(1, format!("applied, but not up: {why}"));
                     let problem = problem.hint(format!("find the cause with woodward why {path}"));
                     let lines = self.last_lines(&path, generation).await;
-                    return Err(Failure { problem, lines, calls_for_undo: true });
+                    return Err(Failure {
+                        problem,
+                        lines,
+                        calls_for_undo: true,
+                        culprit: Some((path, history)),
+                    });
                 }
                 Progress::TreeDown(why) => {
                     let problem = Problem::new(1, format!("applied, but not up: {why}"));
@@ -396,7 +435,8 @@ fn problem(refused: &Refused) -> Problem {
         Refused::Hook { .. } => {
             Problem::new(1, error).hint("fix the cause and apply again; there is nothing to undo")
         }
-        Refused::NothingBefore => Problem::new(64, error),
+        Refused::NothingBefore => Problem::new(64, error)
+            .hint("to change the configuration, edit the tree file and run woodward apply"),
         Refused::NotSet { path, .. } => Problem::new(64, error).hint(format!("woodward status {path}")),
         Refused::NotKept(_) => Problem::new(1, format!("{error}; nothing was changed")),
     }

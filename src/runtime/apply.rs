@@ -151,7 +151,7 @@ pub enum Refused {
         why: String,
     },
     /// There is nothing to go back to.
-    #[error("cannot undo: nothing was applied since woodward was started")]
+    #[error("cannot undo: nothing was applied that could be undone")]
     NothingBefore,
     /// A child cannot have other limits just now.
     #[error("cannot set {path}: {why}")]
@@ -298,6 +298,14 @@ impl Handle {
         self.change_in_turn(Wanted::Before, false, who).await
     }
 
+    /// Returns the paths of a tree that an apply has started and that have not come up.
+    #[cfg(feature = "full")]
+    pub(crate) async fn unfinished(&self, tree: String) -> Vec<String> {
+        let (answer, answered) = oneshot::channel();
+        self.inbox.post(Input::ApplyStep(Box::new(ApplyStep::Unfinished { tree, answer })));
+        answered.await.unwrap_or_default()
+    }
+
     /// Stops a tree and takes it out of the daemon.
     #[cfg(feature = "full")]
     pub(crate) async fn remove_tree(&self, tree: String, dry: bool, who: Who) -> Result<Reload, Refused> {
@@ -358,6 +366,12 @@ impl Handle {
                 return Err(Refused::Broken(format!("cannot apply {id}: {why}")));
             }
         }
+        if is_undo && proposals.len() == earlier.sources().len() {
+            let running = self.plans();
+            if !proposals.iter().any(|proposal| proposal.is_news(&earlier, &running)) {
+                return Err(Refused::NothingBefore);
+            }
+        }
         self.check_failover(&proposals.iter().map(|proposal| proposal.plan.clone()).collect::<Vec<_>>())?;
         if !dry && proposals.len() > 1 {
             // Who is refused is so before another one has changed.
@@ -384,7 +398,8 @@ impl Handle {
             }
         }
         for proposal in proposals {
-            let is_news = proposal.is_news(&earlier, &running);
+            // An undo restores the stored files of all trees with its first tree, so the way back is saved then.
+            let is_news = is_undo || proposal.is_news(&earlier, &running);
             let novelty = match (is_news, changed) {
                 (false, _) => Novelty::None,
                 (true, false) => Novelty::First,

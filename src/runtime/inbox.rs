@@ -76,6 +76,9 @@ pub(super) enum ApplyStep {
     Remove { tree: String, dry: bool, who: Who, answer: oneshot::Sender<Result<Forecast, Refused>> },
     /// Forgets a removed tree. The answer is `false` if it has not stopped.
     Forget { tree: String, answer: oneshot::Sender<bool> },
+    /// Lists the paths of a tree that an apply has started and that have not come up.
+    #[cfg(feature = "full")]
+    Unfinished { tree: String, answer: oneshot::Sender<Vec<String>> },
 }
 
 /// Where the answer to [`Input::Instance`] goes: the engine's, and the path of what was started.

@@ -7,7 +7,7 @@ use crate::support::daemon::kill_the_daemon;
 
 /// Runs `woodward apply`, checks its exit code, and returns everything it printed.
 #[track_caller]
-fn apply(bed: &Bed, args: &[&str], code: i32) -> String {
+pub(super) fn apply(bed: &Bed, args: &[&str], code: i32) -> String {
     let out = bed.client(&[&["apply"], args].concat());
     let text = String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned();
     assert_eq!(out.status.code(), Some(code), "{text}");
@@ -77,7 +77,7 @@ fn a_service_without_a_readiness_condition_fails_the_apply_if_it_exits_at_once()
         "id = \"t\"\nintensity = 0\nvars.p = \"sleep\"\n[[child]]\nid = \"a\"\ncommand = \"${p} 1000\"\n",
     );
     let text = apply(&bed, &["--rollback", "--var", "p=false"], 1);
-    assert!(text.contains("t/a is parked") && text.contains("; rolled back"), "{text}");
+    assert!(text.contains("t/a failed (exit 1") && text.contains("; rolled back"), "{text}");
     assert_eq!(bed.state("t/a"), "up");
     bed.stop();
 }

@@ -6,6 +6,7 @@ mod availability;
 mod bad_input;
 mod chaos;
 mod deploy;
+mod deploy_interrupted;
 mod health;
 mod many;
 pub mod notify;

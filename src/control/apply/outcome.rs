@@ -1,13 +1,15 @@
 //! Checks the published view against the forecast of an apply. This is what exit code 0 of `apply` stands for.
 
+use std::collections::HashSet;
+
 use woodward_engine::trial::MIN_UPTIME;
 
 use crate::control::waiting::{Cause, Rows, describe, next_change};
 use crate::os::clock;
 use crate::plan::Plan;
 use crate::record::format::from_rfc3339;
-use crate::runtime::apply::{Forecast, PathForecast, What};
-use crate::runtime::view::{Row, State, View};
+use crate::runtime::apply::{Forecast, What};
+use crate::runtime::view::{Kind, Row, State, View};
 
 /// How far an apply has come.
 pub(super) enum Progress {
@@ -15,10 +17,18 @@ pub(super) enum Progress {
     Done,
     /// The text completes the words "waiting for".
     Waiting(String),
-    /// Waiting is pointless. `path` and `generation` identify the process whose output explains why.
-    Failed { why: String, path: String, generation: u64 },
+    /// Waiting is pointless. `path` and `generation` identify the process whose output explains why. `why` describes the
+    /// present state, and `history` is still true after a rollback.
+    Failed { why: String, history: String, path: String, generation: u64 },
     /// The tree had given up before the apply, and the apply does not start it.
     TreeDown(String),
+}
+
+/// A path that has to come up.
+struct Start {
+    path: String,
+    /// The generation that has to be replaced, or 0.
+    replaces: u64,
 }
 
 /// What an apply has to achieve.
@@ -26,7 +36,7 @@ pub(super) struct Expected<'a> {
     /// The root, unless a cluster decides whether it runs here.
     root: Option<&'a str>,
     /// The paths that start or restart.
-    starting: Vec<&'a PathForecast>,
+    starting: Vec<Start>,
     /// Later generations were started by this apply.
     last_generation: u64,
 }
@@ -34,8 +44,18 @@ pub(super) struct Expected<'a> {
 impl<'a> Expected<'a> {
     pub(super) fn new(forecast: &'a Forecast, plan: Option<&Plan>, last_generation: u64) -> Expected<'a> {
         let starting = forecast.paths.iter().filter(|path| matches!(path.what, What::Restart | What::Start));
+        let starting = starting.map(|path| Start { path: path.path.clone(), replaces: path.generation });
         let root = plan.is_some_and(|plan| plan.failover.is_none()).then_some(&*forecast.tree);
         Expected { root, starting: starting.collect(), last_generation }
+    }
+
+    /// Also expects these paths, which an earlier apply has started. Returns whether any of them was not expected yet.
+    pub(super) fn add(&mut self, mut paths: Vec<String>) -> bool {
+        let known: HashSet<&str> = self.starting.iter().map(|start| &*start.path).collect();
+        paths.retain(|path| !known.contains(&**path));
+        let is_more = !paths.is_empty();
+        self.starting.extend(paths.into_iter().map(|path| Start { path, replaces: 0 }));
+        is_more
     }
 
     /// `is_carried_out`: the engine has issued every stop and start that it can issue.
@@ -45,15 +65,16 @@ impl<'a> Expected<'a> {
         for expected in &self.starting {
             // A temporary child that has finished has no row.
             let Some(row) = rows.get(&expected.path) else { continue };
+            let is_service = row.kind != Kind::Supervisor;
             let is_new = row.generation > self.last_generation;
             match (row.state, rows.cause(row)) {
                 (State::Parked | State::Backoff, _) if is_new || is_carried_out => {
                     return self.failed(row, row);
                 }
-                (State::Up, _) if row.generation == expected.generation && !expected.supervisor => {
+                (State::Up, _) if is_service && row.generation == expected.replaces => {
                     blocked = blocked.or(Some((row, row)));
                 }
-                (State::Up, _) if !expected.supervisor && is_too_young(row) => {
+                (State::Up, _) if is_service && is_too_young(row) => {
                     waiting = waiting.or_else(|| Some(format!("{} to stay up", row.path)));
                 }
                 (State::Up | State::Done, _) => {}
@@ -92,7 +113,12 @@ impl<'a> Expected<'a> {
             _ if row.path == cause.path => describe(row),
             _ => format!("{} cannot start because {}", row.path, describe(cause)),
         };
-        Progress::Failed { why, path: cause.path.clone(), generation: cause.generation }
+        let history = match (cause.state, &cause.reason) {
+            (State::Parked | State::Backoff, Some(reason)) => format!("{} failed ({reason})", cause.path),
+            (State::Up, _) => format!("{} was not restarted", row.path),
+            _ => format!("{} did not start because {}", row.path, describe(cause)),
+        };
+        Progress::Failed { why, history, path: cause.path.clone(), generation: cause.generation }
     }
 }
 

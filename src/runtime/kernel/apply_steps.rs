@@ -41,6 +41,13 @@ impl Kernel {
             ApplyStep::Forget { tree, answer } => {
                 let _ = answer.send(self.forget_tree(&tree));
             }
+            #[cfg(feature = "full")]
+            ApplyStep::Unfinished { tree, answer } => {
+                let rows = self.engine.rows().into_iter().filter(|row| self.engine.is_unfinished(row.path));
+                let paths = rows.map(|row| self.engine.path(row.path));
+                let _ =
+                    answer.send(paths.filter(|path| crate::record::format::is_within(path, &tree)).collect());
+            }
         }
     }
 

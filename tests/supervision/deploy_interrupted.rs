@@ -1,0 +1,164 @@
+//! Deploys that are interrupted by a timeout or a daemon crash, and what an operator can do after a rollback.
+
+use super::deploy::apply;
+use crate::support::bed::Bed;
+use crate::support::daemon::kill_the_daemon;
+
+/// Release 9 waits for the file `fail` and then exits before it is ready. Release 2 is ready once the file `go` exists.
+const SCRIPT: &str = r#"
+    echo "release $1" | tee -a began
+    case $1 in
+        9) until test -e fail; do sleep 0.05; done; exit 1 ;;
+        2) until test -e go; do sleep 0.05; done ;;
+    esac
+    test "$2" = once && exit 0
+    echo serving
+    exec sleep 1000
+"#;
+
+/// Starts a tree with a pool of `size` workers. `more` is inserted before the pool.
+fn pool(size: u32, more: &str) -> Bed {
+    let mut bed = Bed::new();
+    bed.write("run.sh", SCRIPT);
+    let tree = format!(
+        r#"
+        id = "t"
+        vars.r = "1"
+        {more}
+        [[child]]
+        id = "w${{n}}"
+        each.n = {size}
+        command = "sh run.sh ${{r}}"
+        ready = {{ log = "serving", within = "1h" }}
+        "#
+    );
+    bed.write("tree.toml", &tree);
+    bed.run(&["tree.toml"]);
+    bed.wait_until_up();
+    bed
+}
+
+const MIGRATION: &str = "[[child]]\nid = \"migrate\"\nkind = \"oneshot\"\ncommand = \"sh run.sh ${r} once\"";
+
+/// Returns the state and process id of the workers after the first.
+fn others(bed: &Bed) -> [(String, String); 2] {
+    ["t/w1", "t/w2"].map(|path| (bed.state(path), bed.row(path)["pid"].to_string()))
+}
+
+/// Starts an apply of release `r` and returns when its first process runs.
+fn begin(bed: &Bed, r: u32) {
+    apply(bed, &["--no-wait", "--var", &format!("r={r}")], 0);
+    bed.wait("the new release to start", |bed| bed.read("began").contains(&format!("release {r}")));
+}
+
+#[test]
+fn a_failed_rollout_stays_halted_when_the_daemon_is_replaced() {
+    for more in ["", "order = \"dependencies\"", MIGRATION] {
+        let bed = pool(3, more);
+        let before = others(&bed);
+        bed.write("fail", "");
+        apply(&bed, &["--var", "r=9"], 1);
+        kill_the_daemon(&bed);
+        bed.ask(&["upgrade"]);
+        assert_eq!(others(&bed), before, "{more}");
+        assert_eq!(bed.read("began").matches("release 9").count(), 1, "{more}");
+        apply(&bed, &[], 1);
+        assert_eq!(others(&bed), before, "{more}");
+        bed.stop();
+    }
+}
+
+#[test]
+fn a_daemon_crash_after_a_rollback_restarts_nothing() {
+    let bed = pool(3, "");
+    let before = others(&bed);
+    bed.write("fail", "");
+    apply(&bed, &["--var", "r=9", "--rollback"], 1);
+    kill_the_daemon(&bed);
+    assert!(apply(&bed, &[], 0).contains("restart 0\n"));
+    assert_eq!(others(&bed), before);
+    bed.stop();
+}
+
+#[test]
+fn a_repeated_apply_waits_for_the_first_and_rolls_it_back() {
+    for (size, more, failing) in [(1, "", "t/w0"), (3, "", "t/w0"), (1, MIGRATION, "t/migrate")] {
+        let bed = pool(size, more);
+        let before = (size > 1).then(|| others(&bed));
+        begin(&bed, 9);
+        std::thread::scope(|scope| {
+            let repeated = scope.spawn(|| apply(&bed, &["--var", "r=9", "--rollback"], 1));
+            bed.wait("the second apply", |bed| bed.ask(&["events"]).matches("applied: ").count() >= 2);
+            bed.write("fail", "");
+            let text = repeated.join().expect("the apply fails");
+            assert!(text.contains(&format!("{failing} failed (exit 1")), "{text}");
+            assert!(text.contains("; rolled back"), "{text}");
+        });
+        assert_eq!((size > 1).then(|| others(&bed)), before);
+        assert_eq!(bed.state("t/w0"), "up");
+        bed.stop();
+    }
+}
+
+#[test]
+fn a_repeated_apply_succeeds_only_when_the_service_is_up() {
+    let bed = pool(1, "");
+    begin(&bed, 2);
+    kill_the_daemon(&bed);
+    apply(&bed, &["--var", "r=2", "--timeout", "500ms"], 75);
+    bed.write("go", "");
+    apply(&bed, &["--var", "r=2"], 0);
+    assert_eq!((bed.state("t/w0").as_str(), bed.read("began").as_str()), ("up", "release 1\nrelease 2\n"));
+    bed.stop();
+}
+
+#[test]
+fn apply_reports_that_a_daemon_crash_has_cancelled_the_rollback() {
+    let bed = pool(1, "");
+    std::thread::scope(|scope| {
+        let first = scope.spawn(|| apply(&bed, &["--var", "r=9", "--rollback"], 75));
+        bed.wait("the new release to start", |bed| bed.read("began").contains("release 9"));
+        kill_the_daemon(&bed);
+        let text = first.join().expect("the apply is interrupted");
+        assert!(text.contains("no rollback") && text.contains("woodward apply --undo"), "{text}");
+    });
+    apply(&bed, &["--undo"], 0);
+    assert_eq!(bed.read("began"), "release 1\nrelease 9\nrelease 1\n");
+    bed.stop();
+}
+
+#[test]
+fn the_hints_after_a_rollback_lead_to_the_failure() {
+    let bed = pool(1, "");
+    bed.write("fail", "");
+    let text = apply(&bed, &["--var", "r=9", "--rollback"], 1);
+    assert!(!text.contains("is parked"), "{text}");
+    assert!(text.contains("woodward events t/w0 and woodward logs t/w0"), "{text}");
+    assert!(bed.ask(&["events", "t/w0"]).contains("exit 1"));
+    assert!(bed.ask(&["logs", "t/w0"]).contains("release 9"));
+
+    bed.write("u.toml", "id = \"u\"\n[[child]]\nid = \"a\"\ncommand = \"false\"\n");
+    let text = apply(&bed, &["u.toml", "--rollback"], 1);
+    assert!(text.contains("apply again without --rollback and run woodward why u/a"), "{text}");
+    apply(&bed, &["u.toml"], 1);
+    assert!(bed.ask(&["why", "u/a"]).contains("exit 1"));
+    bed.stop();
+}
+
+#[test]
+fn undo_reverts_a_rollback_in_any_tree_and_says_when_there_is_nothing_to_undo() {
+    let bed = pool(1, "");
+    let tree = |command: &str| format!("id = \"u\"\n[[child]]\nid = \"a\"\ncommand = \"{command}\"\n");
+    bed.write("u.toml", &tree("sleep 1000"));
+    apply(&bed, &["u.toml"], 0);
+    bed.write("u.toml", &tree("false"));
+    apply(&bed, &["u.toml", "--rollback"], 1);
+    assert!(apply(&bed, &["--undo"], 1).contains("u/a is parked"));
+    apply(&bed, &["--undo"], 0);
+
+    apply(&bed, &["u.toml"], 1);
+    bed.write("u.toml", &tree("sleep 1000"));
+    apply(&bed, &["u.toml"], 0);
+    assert!(apply(&bed, &["--undo"], 64).contains("nothing was applied that could be undone"));
+    bed.stop();
+}
