@@ -188,7 +188,7 @@ mod tests {
         let missing = Certificate { certificate: "/nonexistent/cert".into(), key: "/nonexistent/key".into() };
         let hint = |opened: Result<Connections, Failure>| opened.err().and_then(|failure| failure.hint);
         let hint_of_files = hint(Connections::open(own, Some(&missing)).await).unwrap_or_default();
-        assert!(hint_of_files.starts_with("web_certificate "), "{hint_of_files}");
+        assert!(hint_of_files.starts_with("set web_certificate "), "{hint_of_files}");
         let taken = Connections::open(own, None).await.expect("a port is free");
         let hint_of_port = hint(Connections::open(taken.address(), None).await).unwrap_or_default();
         assert!(hint_of_port.contains("--listen"), "{hint_of_port}");
