@@ -73,7 +73,7 @@ impl Wish {
             "reload" => Wish::ServiceAction("reload", ServiceAction::Reload),
             other => {
                 return Err(Problem::new(64, format!("unknown command \"{other}\""))
-                    .hint("use start, stop, restart, hold, release, signal or reload"));
+                    .hint("start, stop, restart, hold, release, signal, reload"));
             }
         })
     }
