@@ -293,7 +293,7 @@ fn a_row_has_all_its_keys_always() {
     assert_eq!(rows.len(), 4);
     let mut keys: Vec<&str> = rows[1].as_object().unwrap().keys().map(String::as_str).collect();
     keys.sort_unstable();
-    let promised = "dropped_lines exit generation health held kind limit next path pid reason restarts since state \
+    let promised = "condition condition_reason dropped_lines exit generation health held kind limit next path pid reason restarts since state \
                     status_text strategy waits_for";
     assert_eq!(keys.join(" "), promised);
     assert_eq!(rows[1]["pid"], Value::Null);
