@@ -107,7 +107,7 @@ fn wishes_probes_and_maintenance() {
                                                     node requested by ana: "try";
                                                     gas01 cannot run it: exit 1: no
                                                     mirror
-    ~ a-group-with-a-very-long-name a-node-with-one-too.example.org 0s
+    ! a-group-with-a-very-long-name a-node-with-one-too.example.org 0s
                                                     x
 
     why: woodward cluster why acs
