@@ -28,7 +28,7 @@ printf '#!/bin/sh\ndeb-systemd-helper enable ww.socket\n/usr/sbin/policy-rc.d ww
 chmod 755 service/DEBIAN/postinst
 for name in service rival plain; do
   dpkg-deb --build $name $name.deb >/dev/null
-  { cat $name/DEBIAN/control; printf 'Filename: %s.deb\nSize: %s\n\n' $name "$(stat -c %s $name.deb)"; } >>Packages
+  { cat $name/DEBIAN/control; printf 'Filename: %s.deb\nSize: %s\nSHA256: %.64s\n\n' $name "$(stat -c %s $name.deb)" "$(sha256sum $name.deb)"; } >>Packages
 done
 unset CI
 "#;
