@@ -251,7 +251,7 @@ fn what_has_ended_is_told_with_its_reason_however_long_its_host_takes_to_say_it(
     let wait = |what: &str, is: &dyn Fn() -> bool| {
         let deadline = wait::Deadline::normal();
         while !is() {
-            deadline.pause(|| format!("{what}"));
+            deadline.pause(|| what.to_owned());
         }
     };
     let signal = |signal: &str, pid: &str| {

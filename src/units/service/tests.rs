@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use crate::tree::{self, keys};
 use crate::units::{self, Mode, Options};
 
-/// Decided when the tree is planned: nothing of them is left for a unit.
-const PLANNED: &[&str] = &["each", "only", "enabled"];
+/// Keys that have no bearing on how a unit runs. `apply_first` only orders the steps of `woodward apply`, and the others are decided
+/// when the tree is planned.
+const PLANNED: &[&str] = &["each", "only", "enabled", "apply_first"];
 
 /// One way to write each key, beside what it needs. Dotted: in a table.
 const WRITTEN: &[(&str, &str)] = &[
