@@ -168,6 +168,7 @@ fn find(text: &str) -> Vec<Range<usize>> {
         found.extend(url_password(text, at));
     }
     found.extend(text.match_indices("@tcp(").filter_map(|(end, _)| dsn_password(text, end)));
+    found.extend(text.match_indices("jdbc:oracle:").filter_map(|(start, _)| oracle_password(text, start)));
     let is_in_name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
     at = 0;
     while let Some(start) = text[at..].find(is_in_name).map(|offset| at + offset) {
@@ -226,11 +227,32 @@ fn dsn_password(text: &str, end: usize) -> Option<Range<usize>> {
     Some(colon + 1..end)
 }
 
+/// Finds the password of `jdbc:oracle:thin:user/password@host`, which begins at `start`.
+fn oracle_password(text: &str, start: usize) -> Option<Range<usize>> {
+    let mut length = 0;
+    let end = until(text, start, |c| {
+        length += 1;
+        c.is_whitespace() || c == ARGUMENT_QUOTE || length > MAX_USER_INFO
+    });
+    let url = &text[start..end];
+    let slash = url[..url.find('@')?].find('/')?;
+    Some(start + slash + 1..start + url.rfind('@')?)
+}
+
+/// Returns whether `word` is the `Pwd` of an ODBC connection string, as opposed to the shell's `PWD`.
+fn is_odbc_password(before: &str, word: &str, after: &str) -> bool {
+    if !word.eq_ignore_ascii_case("pwd") || !after.starts_with('=') {
+        return false;
+    }
+    word == "Pwd" || before.trim_end_matches(' ').ends_with(';') && !after.starts_with("=/")
+}
+
 /// Returns the value that follows `name`, if the name marks it as a secret.
 fn named_value(text: &str, name: Range<usize>) -> Option<Range<usize>> {
     let (before, word, after) = (&text[..name.start], &text[name.clone()], &text[name.end..]);
     let is_authorization = ends_with(word, "authorization");
-    if !is_authorization && !names_a_secret(word) || word.starts_with("--no-") {
+    let is_secret = is_authorization || names_a_secret(word) || is_odbc_password(before, word, after);
+    if !is_secret || word.starts_with("--no-") {
         return None;
     }
     let position = |rest: &str| text.len() - rest.len();
@@ -257,7 +279,7 @@ fn named_value(text: &str, name: Range<usize>) -> Option<Range<usize>> {
         let to_end_of_line = || start..until(text, start, |c| c == '\n' || QUOTES.contains(&c));
         return to_end_of_string(start).or_else(|| is_authorization.then(to_end_of_line));
     }
-    let behind = after.strip_prefix(QUOTES).unwrap_or(after);
+    let behind = after.strip_prefix(QUOTES).or_else(|| after.strip_prefix("\\\"")).unwrap_or(after);
     if !is_option {
         // TOML and JSON.
         let rest = behind.trim_start_matches(' ').strip_prefix(['=', ':'])?;
@@ -274,7 +296,8 @@ fn named_value(text: &str, name: Range<usize>) -> Option<Range<usize>> {
 fn quoted(text: &str, start: usize) -> Option<Range<usize>> {
     if let Some(rest) = text[start..].strip_prefix("\\\"") {
         // A string within a string.
-        return Some(start + 2..start + 2 + rest.find("\\\"").unwrap_or(rest.len()));
+        let inside = &rest[..rest.find("\\\"").unwrap_or(rest.len())];
+        return Some(start + 2..start + 2 + until(inside, 0, |c| c == ARGUMENT_QUOTE));
     }
     let quote = text[start..].chars().next().filter(|c| QUOTES.contains(c))?;
     // A quote that is followed by a separator closes a string in which the value is empty.
@@ -323,6 +346,7 @@ mod tests {
         check("smtp://ops@site.test:<pa/ss#w?rd>@mail:587");
         check("http://ana:<hush>@[::1]:80/a@b:c");
         check("--dsn app:<hush>@tcp(db:3306)/shop");
+        check("jdbc:oracle:thin:u/<hush>@h:1521/x jdbc:oracle:thin:@//h:1521/x");
         check("https://h/?page=1&api_key=<hush>&next=2");
         check("http://h/?token=<hush>: connection refused");
     }
@@ -338,6 +362,8 @@ mod tests {
         check(r#"Environment="DB_PASSWORD=<hush now>""#);
         check(r#"environment = { DB_PASSWORD = "<hush>", MODE = "fast" }"#);
         check(r#"{"client_secret": "<hush>"}"#);
+        check(r#"["tool", "{\"password\":\"<hush>\"}"]"#);
+        check("Server=h;Uid=u;Pwd=<hush>; DSN=d;PWD=<hash>");
         check("curl -H 'X-Api-Key: <hush>' -H 'Authorization: <Bearer hush>' h");
     }
 
@@ -346,6 +372,7 @@ mod tests {
         check("http://ana@h:80/a@b http://h:8080/@ana http://[::1]:80/a@b docker://image@sha256:ab");
         check("tool --password-file /etc/p --max-tokens=4096 --no-password db --password --verbose");
         check("tool --token $TOKEN --password=${env.PASSWORD} postgres://a:${password}@db");
+        check("PWD=/srv tool; PWD=/srv tool; pwd");
         check("cannot read the password: No such file; site/renew-token: exit 1; fencing token 7");
     }
 

@@ -117,7 +117,8 @@ impl Server {
         let why = error.to_string();
         match self.encryption {
             Encryption::Required if why.contains("STARTTLS is not supported") => {
-                "the server does not offer STARTTLS; to use it without encryption, set tls=off in the smtp URL"
+                "the server does not offer STARTTLS; to use it without encryption, set tls=off in the smtp URL, \
+                 which sends the password in clear text"
                     .to_owned()
             }
             _ if why.contains("certificate") => {

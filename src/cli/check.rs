@@ -159,7 +159,7 @@ fn diagnostic_json(diagnostic: &Diagnostic) -> Value {
         "file": place.map(|place| &place.file),
         "line": place.map(|place| place.line),
         "column": place.map(|place| place.column),
-        "hint": diagnostic.hint.as_deref().map(|hint| hide(&[], hint)),
+        "hint": diagnostic.shown_hint(),
         "allowed": diagnostic.allowed,
     })
 }

@@ -93,15 +93,32 @@ impl Diagnostic {
         }
         self
     }
+
+    /// Returns the hint with its secrets masked.
+    pub(crate) fn shown_hint(&self) -> Option<String> {
+        let hint = crate::secrets::hide(&[], self.hint.as_deref()?);
+        let (Some(place), Some((line, width))) = (&self.place, &self.excerpt) else {
+            return Some(hint);
+        };
+        // A hint can quote the underlined value without the name that marks it as a secret.
+        let before = (place.column as usize).saturating_sub(1);
+        let underlined = |line: &str| line.chars().skip(before).take(*width as usize).collect::<String>();
+        let value = underlined(line);
+        if value == underlined(&crate::secrets::hide_in_place(line)) {
+            return Some(hint);
+        }
+        Some(hint.replace(&format!("\"{value}\""), &format!("\"{}\"", crate::secrets::HIDDEN)))
+    }
 }
 
 impl fmt::Display for Diagnostic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let word = if self.severity == Severity::Error { "error" } else { "warning" };
         let message = crate::secrets::hide(&[], &self.message);
+        let hint = self.shown_hint();
         let Some(place) = &self.place else {
             write!(f, "{word}: {message}")?;
-            return self.hint.as_ref().map_or(Ok(()), |hint| write!(f, "\nhint: {hint}"));
+            return hint.as_ref().map_or(Ok(()), |hint| write!(f, "\nhint: {hint}"));
         };
         write!(f, "{}:{}:{}: {word}: {message}", place.file, place.line, place.column)?;
         let gutter = place.line.to_string().len().max(2);
@@ -111,10 +128,10 @@ impl fmt::Display for Diagnostic {
             let carets =
                 "^".repeat((*width as usize).min(line.chars().count().saturating_sub(before)).max(1));
             write!(f, "\n{:>gutter$} | {line}\n{:gutter$} | {:before$}{carets}", place.line, "", "")?;
-            if let Some(hint) = &self.hint {
+            if let Some(hint) = &hint {
                 write!(f, " {hint}")?;
             }
-        } else if let Some(hint) = &self.hint {
+        } else if let Some(hint) = &hint {
             write!(f, "\n{:gutter$} = hint: {hint}", "")?;
         }
         if let Some(allowed) = &self.allowed {

@@ -82,6 +82,22 @@ fn plan_and_check_show_no_secret() {
 }
 
 #[test]
+fn a_hint_shows_no_secret() {
+    let bed = Bed::new();
+    for line in [
+        r#"command = "PGPASSWORD=hush sleep 1""#,
+        r#"command = "sleep --password hush | cat""#,
+        r#"environment = ["DB_PASSWORD=hush"]"#,
+        "environment = {DB_PASSWORD=hush}",
+    ] {
+        let command = if line.starts_with("command") { "" } else { "command = \"sleep 1\"\n" };
+        bed.write("tree.toml", &format!("id = \"t\"\n[[child]]\nid = \"a\"\n{command}{line}\n"));
+        masks(&bed, &["check", "tree.toml"], "^ write ");
+        masks(&bed, &["check", "tree.toml", "--json"], "(not shown)");
+    }
+}
+
+#[test]
 fn settings_show_no_secret() {
     let mut bed = Bed::new();
     bed.settings(
