@@ -86,7 +86,7 @@ fn every_failover_key_takes_effect_or_is_refused_or_explained() {
         table.apply(&bed, "gate", "false");
         assert!(!output("nft", "list ruleset").contains("10.9.0.60"));
         table.assert_refused(&bed, "address", r#"["10.9.0.70/24 dev v9"]"#, "no network interface v9");
-        table.assert_refused(&bed, "address", r#"["10.9.0.1/24 dev v0"]"#, "on v0 already");
+        table.assert_refused(&bed, "address", r#"["10.9.0.1/24 dev v0"]"#, "already on v0");
         table.apply(&bed, "address", "[]");
         assert!(!has_address("10.9.0.60") && has_address("10.9.0.1"));
 
