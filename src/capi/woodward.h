@@ -1,7 +1,7 @@
-/* A supervision tree inside this program: its services and its tasks are children of equal right.
+/* Embeds a supervision tree in this program. The tree supervises services (processes) and tasks (functions) by the same rules.
  *
- * The tree stands in a file, in the format of `woodward run`; children with `kind = "task"` are functions of this program.
- * Link with `pkg-config --libs woodward`. For C++ there is woodward.hpp.
+ * The tree is defined in a file with the format that `woodward run` reads. Children with `kind = "task"` are functions of this
+ * program. Link with `pkg-config --libs woodward`. For C++, use woodward.hpp.
  *
  *   woodward_host *host = woodward_host_read("site.toml", error, sizeof error);
  *   woodward_host_task(host, "mount", mount, &encoder);
@@ -9,10 +9,14 @@
  *   ...
  *   woodward_host_free(host);
  *
- * Services end with the program, whatever ends it. The library installs no signal handler and waits for no child of the
- * program. Functions may be called from any thread, but of one host those that prepare it (until woodward_host_start has
- * returned) and woodward_host_free by one at a time. Where there is room for an `error`, a text that ends with a zero is
- * written, cut to `size`; it may be NULL. Texts that are given are copied.
+ * Services are terminated when the program exits, for any reason. The library installs no signal handlers and does not reap the
+ * program's own child processes.
+ *
+ * Functions may be called from any thread. For a given host, do not call the setup functions (up to and including
+ * woodward_host_start) or woodward_host_free concurrently.
+ *
+ * Functions that take an `error` buffer write a NUL-terminated message to it, truncated to `size` bytes. `error` may be NULL.
+ * The library copies all strings that are passed to it.
  */
 #ifndef WOODWARD_H
 #define WOODWARD_H
@@ -26,65 +30,67 @@ extern "C" {
 typedef struct woodward_host woodward_host;
 typedef struct woodward_task woodward_task;
 
-/* What a task does, in a thread of its own, once for each start; never twice at a time, even if it did not return when it
- * was asked to. 0: its work is done; anything else is a crash. */
+/* The function of a task. It is called in its own thread each time the task starts. Calls never overlap, even if the previous
+ * call ignored a stop request. Return 0 if the work is complete. Any other value counts as a crash. */
 typedef int (*woodward_body)(woodward_task *task, void *data);
 
-/* 0: all is well. Called in a thread of the library; one that has not answered is not asked again. */
+/* A readiness or health probe. Return 0 on success. It is called in a library thread, and is not called again until it returns. */
 typedef int (*woodward_probe)(void *data);
 
-/* Reads a tree file. NULL: `error` has everything that is wrong with it, each with its place. */
+/* Reads a tree file. On failure, returns NULL and writes every problem and its location to `error`. */
 woodward_host *woodward_host_read(const char *file, char *error, size_t size);
 
-/* The same from a text. */
+/* Like woodward_host_read(), but parses the tree from a string. */
 woodward_host *woodward_host_parse(const char *text, char *error, size_t size);
 
-/* What the task `child` does: its id, or its path where two have the same. Every task of the tree needs one. */
+/* Registers the function of the task `child`. Pass the task's ID, or its path if the ID is ambiguous. Every task needs a function. */
 void woodward_host_task(woodward_host *host, const char *child, woodward_body body, void *data);
 
-/* A check for all `ready = { exec = "@NAME" }` and `health = { exec = "@NAME" }` of the tree. */
+/* Registers the probe for every `ready = { exec = "@NAME" }` and `health = { exec = "@NAME" }` in the tree. */
 void woodward_host_check(woodward_host *host, const char *name, woodward_probe probe, void *data);
 
-/* A socket for `woodward status --socket FILE`, the other verbs, and libwoodward-client. */
+/* Sets the control socket for `woodward status --socket FILE`, the other commands and libwoodward-client. */
 void woodward_host_socket(woodward_host *host, const char *file);
 
-/* Services outlive this program; the next one that names the same directory takes them over. */
+/* Keeps services running after this program exits. The next program that specifies the same directory takes them over. */
 void woodward_host_outlive(woodward_host *host, const char *directory);
 
-/* Starts the tree. -1: `error` says which child could not be started and why; nothing runs, and only
- * woodward_host_free() is left to be called. */
+/* Starts the tree. On failure, returns -1, and `error` reports which child could not start and why. Nothing is then running, and
+ * the only valid call is woodward_host_free(). */
 int woodward_host_start(woodward_host *host, char *error, size_t size);
 
-/* Waits until every child is up or has done its work: 1. 0: not within so many seconds (below 0: any time); -1: the tree is
- * over. */
+/* Waits until every child is up or has completed. Returns 1 on success, 0 on timeout and -1 if the tree has terminated.
+ * If `seconds` is negative, there is no timeout. */
 int woodward_host_ready(woodward_host *host, double seconds);
 
-/* Waits until the tree has ended by itself, or is lost: 1. 0: not within so many seconds (below 0: any time). */
+/* Waits until the tree terminates on its own or contact with it is lost, and returns 1. Returns 0 on timeout.
+ * If `seconds` is negative, there is no timeout. */
 int woodward_host_ended(woodward_host *host, double seconds);
 
-/* How a child is: waiting, starting, up, backoff, stopping, stopped, done, parked; "": there is none. `path` is a full
- * one: "site/mount". The text stays. */
+/* Returns the state of a child: waiting, starting, up, backoff, stopping, stopped, done or parked. Returns "" if there is no such
+ * child. `path` must be a full path, such as "site/mount". The returned string is static. */
 const char *woodward_host_state(woodward_host *host, const char *path);
 
-/* What a person does with a child; returns when it is done: 0, or -1 and `error`. */
+/* Restart, stop or start a child, as an operator would. These functions block until the operation is complete.
+ * They return 0 on success. On failure, they return -1 and write `error`. */
 int woodward_host_restart(woodward_host *host, const char *path, char *error, size_t size);
 int woodward_host_stop_child(woodward_host *host, const char *path, char *error, size_t size);
 int woodward_host_start_child(woodward_host *host, const char *path, char *error, size_t size);
 
-/* Stops everything in order and waits for that, and for every function of the program that has not returned. Not to be called by
- * one of them. NULL is allowed. */
+/* Stops all children in order and frees the host. Blocks until the children have stopped and all task and probe functions have
+ * returned, so do not call it from one of those functions. `host` may be NULL. */
 void woodward_host_free(woodward_host *host);
 
-/* For the task itself, while its function runs. */
+/* A task may call these functions while its own function is running. */
 const char *woodward_task_path(const woodward_task *task);
-long long woodward_task_generation(const woodward_task *task);  /* the number of this start; greater at each */
-int woodward_task_stopping(const woodward_task *task);          /* 1: it is asked to return */
-int woodward_task_sleep(const woodward_task *task, double seconds); /* 1: as soon as it is asked to return */
-int woodward_task_fd(const woodward_task *task);                /* readable when it is asked to return: for poll() */
+long long woodward_task_generation(const woodward_task *task);  /* increases with each start */
+int woodward_task_stopping(const woodward_task *task);          /* returns 1 if a stop was requested */
+int woodward_task_sleep(const woodward_task *task, double seconds); /* returns 1 as soon as a stop is requested */
+int woodward_task_fd(const woodward_task *task);                /* for poll(): readable once a stop is requested */
 void woodward_task_ready(const woodward_task *task);            /* ready = { notify = true } */
 void woodward_task_alive(const woodward_task *task);            /* health = { watchdog = "2s" } */
 void woodward_task_status(const woodward_task *task, const char *text); /* shown by `woodward status` */
-void woodward_task_fail(woodward_task *task, const char *text); /* why it is about to return something else than 0 */
+void woodward_task_fail(woodward_task *task, const char *text); /* sets the error message before a nonzero return */
 
 #ifdef __cplusplus
 }

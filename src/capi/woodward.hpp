@@ -1,5 +1,5 @@
-// woodward.h for C++11: tasks are functions or lambdas, an exception is a crash with its text, and the end of the host's
-// scope stops the tree.
+// A C++11 wrapper for woodward.h. Tasks are functions or lambdas. An exception that escapes a task counts as a crash, and its
+// message is recorded. Destroying the Host stops the tree.
 #ifndef WOODWARD_HPP
 #define WOODWARD_HPP
 
@@ -13,14 +13,14 @@
 
 namespace woodward {
 
-// What a task knows of its place; see woodward.h.
+// The handle that a running task receives. See the woodward_task_* functions in woodward.h.
 class Task {
  public:
   explicit Task(woodward_task *task) : task_(task) {}
   std::string path() const { return woodward_task_path(task_); }
   long long generation() const { return woodward_task_generation(task_); }
   bool stopping() const { return woodward_task_stopping(task_) != 0; }
-  // False as soon as the task is asked to return: `while (task.sleep(0.1)) ...`
+  // Returns false as soon as a stop is requested: `while (task.sleep(0.1)) ...`
   bool sleep(double seconds) const { return woodward_task_sleep(task_, seconds) == 0; }
   int fd() const { return woodward_task_fd(task_); }
   void ready() const { woodward_task_ready(task_); }
@@ -31,7 +31,7 @@ class Task {
   woodward_task *task_;
 };
 
-// A tree in this program. What goes wrong is thrown as std::runtime_error.
+// A supervision tree embedded in this program. Errors are thrown as std::runtime_error.
 class Host {
  public:
   explicit Host(const std::string &file) : host_(woodward_host_read(file.c_str(), error_, sizeof error_)) {
@@ -39,7 +39,7 @@ class Host {
   }
   Host(const Host &) = delete;
   Host &operator=(const Host &) = delete;
-  // Before any of the functions that its tasks call is gone.
+  // Stops the tree before the stored task and probe functions are destroyed.
   ~Host() { woodward_host_free(host_); }
 
   void task(const std::string &child, std::function<void(Task &)> body) {
