@@ -16,9 +16,9 @@ mod expansion;
 mod ini;
 mod interpolation;
 pub mod procfile;
-pub mod size;
+pub(crate) mod size;
 pub mod supervisord;
-mod text;
+pub mod text;
 
 use std::collections::BTreeMap;
 use std::fmt;
