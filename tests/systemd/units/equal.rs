@@ -1,6 +1,7 @@
 //! When the two sides did the same.
 
 use woodward::units::{Deviates, Deviation};
+use woodward_engine::spec::Restart;
 
 use super::incident::{Incident, Story};
 use super::shape::{Shape, is_within};
@@ -65,7 +66,7 @@ pub fn differences(shape: &Shape, incident: &Incident, native: &Trace, woodward:
 /// |---|---|---|
 /// | `stop-takes-along` at P | a stop of P by hand | that who restarts with P is down, in the units only |
 /// | `stop-does-not-last` at the root | anything | that what was stopped by hand starts, in the units only |
-/// | `start-reaches-below` at the root | a start of a supervisor by hand | that what is below it starts, in the units only |
+/// | `start-reaches-below` at the root | a start of a supervisor by hand | that what is below it starts, in the units only, or a failed temporary service, under woodward only |
 /// | `parking-restarts-the-group` at P | the end of P that parks it | that who restarts with P restarts |
 /// | `parking-is-no-end` at P | the end of P that parks it | that others go on, in the units only |
 /// | `parking-does-not-last` at P | anything | that P, or what is below it, starts, in the units only |
@@ -96,7 +97,15 @@ pub fn allows(
         }
         Deviation::StartReachesBelow => {
             let Incident::Start(top) = incident else { return false };
-            difference.paths.iter().any(|path| path != top && is_within(path, top) && starts(path))
+            let revives = |path: &str| {
+                shape.node(path).restart == Restart::Temporary
+                    && woodward.has_started(path)
+                    && !native.has_started(path)
+            };
+            difference
+                .paths
+                .iter()
+                .any(|path| path != top && is_within(path, top) && (starts(path) || revives(path)))
         }
         Deviation::ParkingRestartsTheGroup => {
             let along = shape.goes_along(&deviates.path);
