@@ -167,9 +167,11 @@ needs:
 QUICK = cli:: config:: supervision:: recovery:: tidy::
 NOT_QUICK = _as_root supervision::chaos:: supervision::many:: recovery::kills:: keeper_death::killed_at upgrade::replaced \
 	no_input_panics hundreds_of_containers a_thousand_children
+# These unit tests need cgroups, network namespaces or a real-time priority.
+ROOT_UNIT_TESTS = os::net::tests:: os::tests:: sidecar::tests::who_passes_on_last_words apply::tests::what_was_saved_holds
 check: lint-rust
 	cargo test --quiet --package woodward-engine --test rules --test oracle
-	cargo test --quiet --lib -- --test-threads=$(TEST_THREADS) --skip _as_root
+	cargo test --quiet --lib -- --test-threads=$(TEST_THREADS) $(ROOT_UNIT_TESTS:%=--skip %)
 	cargo test --quiet --test main -- --test-threads=8 $(QUICK) $(NOT_QUICK:%=--skip %)
 
 COUNT ?= 2000

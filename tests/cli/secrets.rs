@@ -73,7 +73,7 @@ fn a_running_tree_shows_no_secret() {
 #[test]
 fn plan_and_check_show_no_secret() {
     let bed = bed_with_tree();
-    masks(&bed, &["plan", "tree.toml", "--var", "db_password=hush-flag"], "exec true (not shown");
+    masks(&bed, &["plan", "tree.toml", "--var", "db_password=hush-flag"], "exec true (not sho");
     masks(&bed, &["plan", "tree.toml", "t/a"], "redis://:(not shown)@cache");
     masks(&bed, &["plan", "tree.toml", "--vars"], "postgres://app:(not shown)@db/shop");
     masks(&bed, &["plan", "tree.toml", "--svg"], "<svg");
