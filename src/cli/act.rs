@@ -1,4 +1,5 @@
-//! What the verbs that change something have in common: ask, tell as it happens, end with the outcome.
+//! Shared code for the commands that act on children: sends the request, prints progress and reports the
+//! outcome.
 
 use std::collections::{HashMap, HashSet};
 use std::iter::successors;
@@ -24,7 +25,7 @@ use crate::report::{self, Code, Failure};
 use crate::runtime::apply::{Forecast, PathForecast, What};
 use crate::runtime::view::{Row, State};
 
-/// Which daemon, and how it is told.
+/// The options shared by the commands that act on children.
 #[derive(clap::Args)]
 pub struct RequestArgs {
     /// The reason, shown in the status and the event log
@@ -42,17 +43,18 @@ pub struct RequestArgs {
     target: Target,
 }
 
-/// One wish for one or several children.
+/// A command to run on one or more children.
 pub struct ChildRequest<'a> {
-    /// `start`, `stop`, `restart`, `hold`, `release`, `signal`, `reload`.
+    /// The command: `start`, `stop`, `restart`, `hold`, `release`, `signal` or `reload`.
     pub verb: &'static str,
-    /// For whom.
+    /// The children to act on.
     pub who: &'a Selection,
-    /// Further names and values.
+    /// Additional query parameters, as names and values.
     pub query: Vec<(String, String)>,
 }
 
-/// Asks for each path in turn. All paths are looked up first: if one is wrong, nothing is done.
+/// Sends the request for each selected path in turn. All paths are resolved first, so nothing is done if one
+/// is invalid.
 pub fn act(args: &RequestArgs, request: &ChildRequest<'_>) -> ExitCode {
     report::end(all(args, request))
 }
@@ -103,10 +105,10 @@ fn all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, Failure> 
     let (mut skipped, mut succeeded) = (None, false);
     let mut worst = Code::Done;
     let mut restarted: HashSet<String> = HashSet::new();
-    // Of each daemon asked once: the whole tree file is read for it.
+    // Cached per daemon, because a preview reads the whole tree file.
     let mut forecasts: HashMap<&Path, Result<Vec<Forecast>, Problem>> = HashMap::new();
     for (endpoint, path) in request.who.locate(&client)? {
-        // It went along with one before it.
+        // Skip a child that was already restarted together with an earlier path.
         let mut above = successors(Some(path.as_str()), |path| parent(path));
         if request.verb == "restart" && above.any(|path| restarted.contains(path)) {
             continue;
@@ -131,7 +133,7 @@ fn all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, Failure> 
     skipped.filter(|_| !succeeded && worst == Code::Done).map_or(Ok(worst), Err)
 }
 
-/// Asks for one path: whom it takes along, and how it ended.
+/// Sends the request for one path. Returns the other children that it restarts, and the outcome.
 fn one(
     args: &RequestArgs,
     request: &ChildRequest<'_>,
@@ -166,7 +168,7 @@ fn one(
     Ok((along, printer.end()))
 }
 
-/// What an apply of the tree files would do now.
+/// Asks the daemon what applying its tree files would change now.
 fn foresee(client: &Client, endpoint: &Endpoint) -> Result<Vec<Forecast>, Problem> {
     let mut found = Vec::new();
     let question = vec![(endpoint, "/v1/apply?dry_run=true".to_owned())];
@@ -179,7 +181,8 @@ fn foresee(client: &Client, endpoint: &Endpoint) -> Result<Vec<Forecast>, Proble
     Ok(found)
 }
 
-/// Says so if the tree file would have this run something else by now: what was started is what was applied.
+/// Returns a hint if the tree file has changes for `path` that are not applied yet. A start or restart uses
+/// the applied configuration, not the file.
 fn unapplied(forecasts: &Result<Vec<Forecast>, Problem>, path: &str) -> Option<String> {
     let tree = path.split('/').next().unwrap_or(path);
     let forecasts = match forecasts {
@@ -206,20 +209,22 @@ fn unapplied(forecasts: &Result<Vec<Forecast>, Problem>, path: &str) -> Option<S
     Some(format!("the tree file has unapplied changes for {whose}; run woodward apply"))
 }
 
-/// Turns steps into lines. One line per child: it is begun when something starts or stops, and ended, if no other child
-/// came in between, when that is done.
+/// Formats the daemon's progress messages as text, with one line for each start or stop.
+///
+/// A line begins when a child begins to start or stop. The result is appended to that line, unless output for
+/// another child came in between.
 pub(super) struct ProgressPrinter {
     verb: &'static str,
     path: String,
     wait: bool,
     style: Style,
-    /// Child whose line is not ended yet.
+    /// The child whose line is still unfinished.
     open: Option<String>,
-    /// What each is doing, and since when (milliseconds since 1970).
+    /// For each child, the operation in progress and its start time in milliseconds since the Unix epoch.
     doing: HashMap<String, (&'static str, u64)>,
-    /// Main processes seen.
+    /// The PID of each child's main process, from its `started` event.
     pids: HashMap<String, u64>,
-    /// What came of it; of an apply to several trees of each.
+    /// The outcomes received, with `None` for success. An apply has one outcome per tree.
     outcomes: Vec<Option<Problem>>,
 }
 
@@ -230,7 +235,7 @@ impl ProgressPrinter {
         ProgressPrinter { verb, path: path.to_owned(), wait, style, open: None, doing, pids, outcomes }
     }
 
-    /// What a step adds to the output.
+    /// Returns the text to print for `step`.
     pub(super) fn step(&mut self, step: &Step, now: u64) -> String {
         match step {
             Step::Plan { path, goes_along, stays_up } => {
@@ -257,7 +262,8 @@ impl ProgressPrinter {
         }
     }
 
-    /// The failure to report, if it came to that: with the code and the hint of the first one.
+    /// Returns the overall result. Several failures are merged into one, with the exit code and hint of the
+    /// first.
     pub(super) fn end(self) -> Result<(), Failure> {
         if self.outcomes.is_empty() {
             let error = format!("cannot get the result of {}: lost the connection to the daemon", self.verb);
@@ -269,7 +275,7 @@ impl ProgressPrinter {
             .map_or(Ok(()), Err)
     }
 
-    /// A path without what all have in common.
+    /// Returns `path` relative to the parent of the requested path.
     fn name<'a>(&self, path: &'a str) -> &'a str {
         let above = parent(&self.path).unwrap_or_default();
         path.strip_prefix(above).map_or(path, |rest| rest.trim_start_matches('/'))
@@ -295,7 +301,7 @@ impl ProgressPrinter {
             FactKind::StartFailed => {
                 format!("failed{}: {}", self.after(fact), fact.outcome())
             }
-            // A start that failed: `start_failed` says more.
+            // The start failed, and the `start_failed` event that follows has more detail.
             FactKind::Ended if self.doing.get(&fact.path).is_some_and(|(doing, _)| *doing == "starting") => {
                 return String::new();
             }
@@ -319,7 +325,7 @@ impl ProgressPrinter {
         self.style.text(&format!("{}{}  {told}\n", self.close(), self.name(&fact.path)))
     }
 
-    /// Begins a line, unless it is known that it does that.
+    /// Begins a line for the operation, unless the child is already known to be performing it.
     fn begin(&mut self, fact: &FactLine, doing: &'static str) -> String {
         if self.doing.get(&fact.path).is_some_and(|(known, _)| *known == doing) {
             return String::new();
@@ -330,12 +336,13 @@ impl ProgressPrinter {
         out
     }
 
-    /// Ends a line that was begun.
+    /// Returns the newline that ends the unfinished line, if there is one.
     pub(super) fn close(&mut self) -> String {
         if self.open.take().is_some() { "\n".to_owned() } else { String::new() }
     }
 
-    /// How long what is now over has lasted.
+    /// Marks the child's operation as finished and returns ` after <duration>`. Returns an empty string if no
+    /// operation was in progress.
     fn after(&mut self, fact: &FactLine) -> String {
         match self.doing.remove(&fact.path) {
             Some((_, began)) => {
@@ -346,7 +353,7 @@ impl ProgressPrinter {
         }
     }
 
-    /// The last line: how it is now.
+    /// Returns the final line, which reports the child's current state.
     fn summary(&self, path: &str, row: Option<&Row>, problem: Option<&Problem>, now: u64) -> String {
         if !self.wait && problem.is_none() {
             return format!("{path}: {} requested; not waiting for the result\n", self.verb);

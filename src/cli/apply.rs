@@ -1,4 +1,4 @@
-//! `woodward apply`: the difference between what runs and a tree file, shown, then done.
+//! `woodward apply`: shows how a tree file differs from the running tree, then applies the changes.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -73,7 +73,8 @@ pub fn run(args: Args) -> ExitCode {
 }
 
 fn apply(args: &Args) -> Result<Code, Failure> {
-    // With `--rollback` the daemon watches the time, once for the apply and once for the rollback. This is only a backstop.
+    // With `--rollback` the daemon enforces the timeout, once for the apply and once for the rollback. The
+    // client's timeout is only a backstop.
     let backstop = |timeout: Duration| timeout.saturating_mul(2).saturating_add(Duration::from_secs(10));
     let timeout = args.timeout.timeout.map(|timeout| if args.rollback { backstop(timeout) } else { timeout });
     let wait = Wait::start("apply", &Timeout { timeout });
@@ -86,7 +87,7 @@ fn apply(args: &Args) -> Result<Code, Failure> {
     follow(&client, endpoints(&client, args)?, &uri, &output, &wait)
 }
 
-/// How an apply is reported.
+/// Options for printing the progress of an apply.
 pub(super) struct Output {
     pub json: bool,
     pub wait: bool,
@@ -157,7 +158,7 @@ pub(super) fn follow(
             let forecast = forecasts.iter().rfind(|forecast| *succeeded && forecast.tree == *tree);
             wait::print(&style.text(&remarks(client, endpoint, tree, forecast)));
         }
-        // A failure in one daemon does not keep the others from being asked.
+        // A failure in one daemon must not keep the request from reaching the others.
         let ended = match streamed {
             Ok(()) if printer.is_none() && !uri.contains("dry_run=true") => {
                 let error = "cannot get the result of apply: lost the connection to the daemon";
@@ -181,7 +182,8 @@ pub(super) fn follow(
     Ok(worst)
 }
 
-/// Explains what became of `--rollback` when the daemon went away. Its successor finishes only a rollback that had begun.
+/// Adds to `failure` what happened to `--rollback` when the daemon was lost. The next daemon only completes a
+/// rollback that had already begun.
 fn without_rollback(mut failure: Failure, is_rolling_back: bool) -> Failure {
     if is_rolling_back {
         failure.message.push_str("; the rollback had begun, and the next daemon continues it");
@@ -210,7 +212,7 @@ fn remarks(client: &Client, endpoint: &Endpoint, tree: &str, forecast: Option<&F
     pending.chain([summary]).collect()
 }
 
-/// Says what is needed for a change that the running process does not have yet.
+/// Returns a line that names the changed keys that take effect only after a restart, if there are any.
 fn pending_change(path: &PathForecast) -> Option<String> {
     let pending = path.changed.iter().filter(|changed| changed.change.effect != Effect::Now);
     let keys: Vec<&str> = pending.map(|changed| changed.change.key.as_str()).collect();
@@ -218,7 +220,8 @@ fn pending_change(path: &PathForecast) -> Option<String> {
         .then(|| format!("not in effect until woodward restart {}: {}\n", path.path, keys.join(", ")))
 }
 
-/// Whose tree it is; without a file, all.
+/// Returns the daemons to send the request to: the one that runs the tree, or all of them if no file was
+/// given.
 fn endpoints<'c>(client: &'c Client, args: &Args) -> Result<Vec<&'c Endpoint>, Failure> {
     let all: Vec<&Endpoint> = client.endpoints().iter().collect();
     if args.undo && all.len() > 1 {
@@ -235,7 +238,8 @@ fn endpoints<'c>(client: &'c Client, args: &Args) -> Result<Vec<&'c Endpoint>, F
         }
         return Err(which_daemon(file, &id, &all));
     }
-    // Its id does not stand there as it is, or the file is broken: a daemon reads it with the variables it was given.
+    // The file has no literal `id`, or is invalid. Let each daemon read it with its own variables to find the
+    // ID.
     let mut refused = None;
     let mut id = None;
     for &endpoint in &all {
@@ -269,13 +273,13 @@ fn which_daemon(file: &Path, id: &str, all: &[&Endpoint]) -> Failure {
         ))
 }
 
-/// Those to which something was applied; if that is none, why the first refuses.
+/// Returns the daemons that have an apply to undo. If there are none, returns the error of the first daemon.
 fn to_undo<'c>(client: &Client, args: &Args, all: Vec<&'c Endpoint>) -> Result<Vec<&'c Endpoint>, Failure> {
     let (mut able, mut refused) = (Vec::new(), None);
     for endpoint in all {
         match client.stream(&Method::POST, vec![(endpoint, uri(args, true))], |_| Ok(())) {
             Err(problem) if problem.code == Code::Usage.number() => refused = refused.or(Some(problem)),
-            // Any other refusal is told when it is asked in earnest.
+            // Any other error is reported when the real request is sent.
             _ => able.push(endpoint),
         }
     }
@@ -285,7 +289,7 @@ fn to_undo<'c>(client: &Client, args: &Args, all: Vec<&'c Endpoint>) -> Result<V
     }
 }
 
-/// The question.
+/// Builds the request URI.
 fn uri(args: &Args, dry_run: bool) -> String {
     let mut uri = format!("/v1/apply?dry_run={dry_run}&no_wait={}", args.no_wait);
     if let Some(text) = &args.message {
@@ -310,7 +314,8 @@ fn uri(args: &Args, dry_run: bool) -> String {
     uri
 }
 
-/// Four groups, empty ones too: how many services, and those of which there is something to say.
+/// Formats a forecast as four groups: stay, restart, start and stop. Each group shows its number of services,
+/// even if that is zero, and lists the paths that are affected.
 fn groups(forecast: &Forecast) -> String {
     let mut out = String::new();
     for what in What::ALL {
@@ -328,7 +333,7 @@ fn groups(forecast: &Forecast) -> String {
     out
 }
 
-/// `memory_max  "1G" -> "2G"`; long ones one below the other.
+/// Formats a changed value, such as `memory_max  "1G" -> "2G"`. Long values are printed on separate lines.
 fn otherwise(value: &ChangedValue) -> String {
     let text = |text: &Option<String>| text.clone().unwrap_or_else(|| "(not set)".to_owned());
     let (from, to) = (text(&value.from), text(&value.to));
@@ -338,7 +343,7 @@ fn otherwise(value: &ChangedValue) -> String {
     }
 }
 
-/// `command (acs.toml:12)`, `restarts with acs/naming`.
+/// Returns why the apply affects a path, such as `command (acs.toml:12)` or `restarts with acs/naming`.
 fn reason(path: &PathForecast) -> String {
     let mut reasons: Vec<String> = path.with.iter().map(|with| format!("restarts with {with}")).collect();
     for changed in &path.changed {

@@ -1,20 +1,23 @@
-//! `woodward attend`, hidden: stands for a service of systemd in a tree (`unit` in a tree file).
+//! The hidden command `woodward attend`: a proxy process that represents a systemd service in a tree (`unit`
+//! in a tree file).
 //!
 //! ```text
-//! Starting ── systemctl start has succeeded: READY=1 ──► Running ── the unit has ended ──► end as it ended
-//!     │                                                     │  └── a person has stopped it ──► Waiting
-//!     │                                                     │                                    │ it is active again
-//!     │                                                     └── a person has restarted it ──► end with 79
-//!     └───── asked to end (SIGTERM), here or there ──► systemctl stop ──► exit 0
+//! Starting ── systemctl start succeeded: READY=1 ──► Running ── the unit exited ──► exit with its status
+//!     │                                                 │  └── an operator stopped it ──► Waiting
+//!     │                                                 │                                    │ it is active again
+//!     │                                                 └── an operator restarted it ──► exit 79
+//!     └───── SIGTERM, in any state ──► systemctl stop ──► exit 0
 //! ```
 //!
-//! A stop by hand is no end: nobody restarts what an operator or the upgrade of a package has stopped. When the unit is
-//! back, what depends on it has to restart, which the tree does after an end with [`RESTARTED`]; the unit is taken over
-//! as it is.
-//!
-//! The main process of the unit is watched by its pidfd, so that its end is known at once; a unit without one is looked
-//! at every [`POLL_INTERVAL`]. A unit that is active already is taken over as it is. When this process is killed, its unit
-//! goes on until `attend --end`, the last thing that is run for the child.
+//! * If an operator or a package upgrade stops the unit, this process keeps running, so that the tree does
+//!   not restart the unit.
+//! * When the unit is active again, its dependents have to restart. This process triggers that by exiting
+//!   with [`EXIT_RESTARTED`].
+//! * A unit that is already active is adopted without a restart.
+//! * The unit's main process is watched through a pidfd, so its exit is noticed at once. A unit without a
+//!   main process is polled every [`POLL_INTERVAL`].
+//! * If this process is killed, the unit keeps running until `attend --end`, which is the last command run
+//!   for the child.
 #![allow(clippy::disallowed_methods, reason = "asks systemctl, and waits for it")]
 
 use std::collections::HashMap;
@@ -28,12 +31,14 @@ use crate::diagnostic::quantities;
 use crate::os::sidecar::{self, Manager, Process};
 use crate::report::{Code, Failure};
 
-/// How often a unit without a main process is looked at, and one that is on its way from one state to another.
+/// How often to poll a unit that has no main process, or that an operator has stopped.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The short polling interval, used while systemd is processing an exit or a state change.
 const SIGNAL_DELAY: Duration = Duration::from_millis(20);
-/// A main process that is still there so long after SIGKILL could not be killed, or is a new one: the unit is told to stop.
+/// How long to wait for the main process to exit after SIGKILL. If there is still one, it is unkillable or
+/// new, and the unit is stopped with `systemctl stop`.
 const MAX_DYING: Duration = Duration::from_secs(5);
-/// The end that says: the unit runs, but no longer as it was started for the tree.
+/// The exit code that means the unit is running, but was restarted outside the tree.
 const RESTARTED: u8 = 79;
 
 /// Run a systemd service as a child of a tree
@@ -52,22 +57,22 @@ pub struct Args {
     shutdown: Option<Duration>,
 }
 
-/// What becomes of the unit.
+/// How a run of the unit finished.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum End {
-    /// Well, or by an orderly stop.
+    /// The unit exited successfully, or was stopped on request.
     Well,
-    /// With this status.
+    /// The unit failed with this exit code.
     Code(u8),
-    /// By this signal.
+    /// The unit was killed by this signal.
     Signal(i32),
-    /// Somebody else has stopped it.
+    /// The unit was stopped from outside the tree.
     Stopped,
-    /// Somebody else has started it anew.
+    /// The unit was restarted from outside the tree.
     Restarted,
 }
 
-/// Does it.
+/// Runs the command.
 pub fn run(args: Args) -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -79,26 +84,28 @@ pub fn run(args: Args) -> ExitCode {
             false => attend(&args.unit, args.shutdown).await,
         }
     });
-    // The thread that waits for a signal is not waited for.
+    // Do not wait for the thread that is blocked waiting for a signal.
     runtime.shutdown_background();
     match ended {
         Ok(End::Well) => ExitCode::SUCCESS,
         Ok(End::Code(code)) => ExitCode::from(code),
         Ok(End::Signal(number)) => end_by(number),
-        // Nobody comes to hear that it is stopped: it is waited for.
+        // `Stopped` is only returned once the unit is active again, so it also counts as a restart.
         Ok(End::Restarted | End::Stopped) => ExitCode::from(RESTARTED),
         Err(failure) => failure.report(),
     }
 }
 
-/// `within`: a stop that takes longer is not waited for; `attend --end` does the rest.
+/// Starts the unit and watches it until it exits or this process is told to stop. A stop that takes longer
+/// than `within` is abandoned, and `attend --end` finishes it.
 async fn attend(unit: &str, within: Option<Duration>) -> Result<End, Failure> {
     let failed =
         |what: &str, error: std::io::Error| Failure::new(Code::TryAgain, format!("cannot {what}: {error}"));
     let mut asked = asked().map_err(|e| failed("wait for signals", e.into()))?;
     fits(unit, &State::of(unit)?)?;
     let begun = async {
-        // A unit that has failed too often would be refused; how often it may is for the tree to say.
+        // systemd refuses to start a unit that has failed too often, but the restart limit is the tree's
+        // decision.
         let _ = tell("reset-failed", unit).await;
         tell("start", unit).await
     };
@@ -113,7 +120,7 @@ async fn attend(unit: &str, within: Option<Duration>) -> Result<End, Failure> {
         let ended = over(unit).await?;
         if ended == End::Stopped {
             if let Some(manager) = Manager::find() {
-                // It is shown, and nothing depends on it.
+                // The status text is only informational, so an error is ignored.
                 let _ = manager.tell(&format!("STATUS={unit} was stopped manually"));
             }
             while State::of(unit)?.value("ActiveState") != "active" {
@@ -139,16 +146,17 @@ async fn stop(unit: &str) -> Result<End, Failure> {
     Ok(End::Well)
 }
 
-/// Whatever is left of it is killed.
+/// Kills the unit's remaining processes, unless the unit was restarted outside the tree and is about to be
+/// adopted.
 async fn end(unit: &str) -> Result<(), Failure> {
     let goes_on = std::env::var("EXIT_STATUS").is_ok_and(|status| status == RESTARTED.to_string());
     if goes_on || State::of(unit)?.is_over() {
         return Ok(());
     }
-    // It may have ended meanwhile.
+    // This can fail if the unit has exited in the meantime.
     let _ = systemctl(["kill", "--kill-whom=all", "--signal=SIGKILL", unit]).await;
-    // systemd hears of that a moment later, and as long as it names a main process it has not. Told to stop it before, it
-    // would run the unit's `ExecStop=` for nobody.
+    // Wait until systemd has noticed the kill and no longer reports a main process. An earlier stop would run
+    // the unit's `ExecStop=` for a dead process.
     let killed = Instant::now();
     loop {
         let state = State::of(unit)?;
@@ -164,7 +172,7 @@ async fn end(unit: &str) -> Result<(), Failure> {
     stop(unit).await.map(drop)
 }
 
-/// Whether a tree can have it.
+/// Checks that a tree can supervise the unit: it must be loaded and have `Restart=no`.
 fn fits(unit: &str, state: &State) -> Result<(), Failure> {
     let cannot = |why: &str| Failure::new(Code::Config, format!("cannot start {unit}: {why}"));
     match (state.value("LoadState"), state.value("Restart")) {
@@ -178,13 +186,13 @@ fn fits(unit: &str, state: &State) -> Result<(), Failure> {
     }
 }
 
-/// Resolves when it has ended.
+/// Waits until the unit's current run is over, and returns how it finished.
 async fn over(unit: &str) -> Result<End, Failure> {
     let begun = State::of(unit)?.value("InvocationID").to_owned();
     loop {
         let state = State::of(unit)?;
         if state.is_over() {
-            // systemd forgets at once a unit that has ended well and that no other refers to.
+            // systemd immediately unloads a unit that exited successfully if no other unit refers to it.
             let forgotten = state.value("InvocationID").is_empty();
             return Ok(if forgotten && was_told_to_stop(&begun) { End::Stopped } else { state.end() });
         }
@@ -203,19 +211,20 @@ async fn over(unit: &str) -> Result<End, Failure> {
     }
 }
 
-/// Whether the journal has it that somebody stopped this run of a unit.
+/// Returns whether journald has a record that this invocation of a unit was stopped on request.
 fn was_told_to_stop(invocation: &str) -> bool {
-    /// `SD_MESSAGE_UNIT_STOPPING`: it has a job for that. An end by itself has none.
+    /// `SD_MESSAGE_UNIT_STOPPING`. systemd logs it for a stop job, but not when the unit exits by itself.
     const STOPPING: &str = "MESSAGE_ID=de5b426a63be47a7b6ac3eaac82e2f6f";
     let journal = |words: &[&str]| Command::new("journalctl").args(words).output();
-    // What was said just now may still be on its way. Who may not ask for that finds it all the same, most of the time.
+    // Flush records that are still in transit. A user who may not sync the journal usually finds the record
+    // anyway.
     let _ = journal(&["--sync"]);
     let [system, user] = ["", "USER_"].map(|whose| format!("{whose}INVOCATION_ID={invocation}"));
     let found = journal(&["--quiet", "--lines=1", "--output=cat", STOPPING, &system, "+", STOPPING, &user]);
     found.is_ok_and(|found| found.status.success() && !found.stdout.is_empty())
 }
 
-/// What systemd says of a unit.
+/// The properties of a unit, as printed by `systemctl show`.
 struct State(HashMap<String, String>);
 
 impl State {
@@ -252,22 +261,23 @@ impl State {
         matches!(self.value("ActiveState"), "inactive" | "failed")
     }
 
-    /// Somebody had it stopped: it was no longer active before its process ended, not the other way round.
+    /// Returns whether the unit was stopped on request. In that case it left the active state before its main
+    /// process exited.
     fn was_stopped(&self) -> bool {
         let time = |key| self.value(key).parse::<u64>().unwrap_or(0);
         let (left, exited) = (time("ActiveExitTimestampMonotonic"), time("ExecMainExitTimestampMonotonic"));
         left > 0 && left < exited
     }
 
-    /// How its main process ended (`ExecMainCode` is the `si_code` of `waitid(2)`), where systemd does not call that a
-    /// success.
+    /// Returns how the unit finished. For a failure, this is the status of its main process. `ExecMainCode`
+    /// is the `si_code` of `waitid(2)`.
     fn end(&self) -> End {
         let status = self.number("ExecMainStatus").unwrap_or(0);
         match (self.value("Result"), self.number("ExecMainCode")) {
             (_, _) if self.was_stopped() => End::Stopped,
             ("success", _) => End::Well,
             (_, Some(libc::CLD_KILLED | libc::CLD_DUMPED)) => End::Signal(status),
-            // A failure that is none of the main process: a hook, a time that was over.
+            // Use exit code 1 if the failure was not in the main process, such as a failed hook or a timeout.
             (_, _) => End::Code(u8::try_from(status).ok().filter(|code| *code != 0).unwrap_or(1)),
         }
     }
@@ -282,12 +292,13 @@ async fn systemctl<const N: usize>(words: [&str; N]) -> Result<(), String> {
     sidecar::run(&command.collect::<Vec<_>>()).await
 }
 
-/// Whose systemd: that of the machine for root, else that of the user.
+/// Returns the `systemctl` arguments that select the service manager: the system's for root, otherwise the
+/// user's.
 fn scope() -> &'static [&'static str] {
     if nix::unistd::geteuid().is_root() { &[] } else { &["--user"] }
 }
 
-/// Resolves when this process is asked to end.
+/// Blocks SIGTERM, SIGINT and SIGHUP, and returns a task that completes when one of them arrives.
 fn asked() -> nix::Result<JoinHandle<nix::Result<Signal>>> {
     let mut signals = SigSet::empty();
     [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP].into_iter().for_each(|signal| signals.add(signal));
@@ -295,10 +306,11 @@ fn asked() -> nix::Result<JoinHandle<nix::Result<Signal>>> {
     Ok(tokio::task::spawn_blocking(move || signals.wait()))
 }
 
-/// Ends as the unit did, so that whoever reads the status sees the same.
+/// Terminates this process with the given signal, so that its parent sees the same status as that of the
+/// process it represents.
 pub(super) fn end_by(number: i32) -> ExitCode {
     if let Ok(signal) = Signal::try_from(number) {
-        // The core is the unit's.
+        // A core dump of this proxy process would be useless.
         let _ = nix::sys::resource::setrlimit(nix::sys::resource::Resource::RLIMIT_CORE, 0, 0);
         let mut signals = SigSet::empty();
         signals.add(signal);

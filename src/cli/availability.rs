@@ -1,4 +1,4 @@
-//! `woodward availability`.
+//! `woodward availability`: shows uptime, outages and their causes.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -16,7 +16,7 @@ use crate::record::availability::{Asked, Availability, Figures, Goal, Share, ava
 use crate::record::format::{about, clock as time_of_day, day, is_within, leaf};
 use crate::report::{self, Code, Failure};
 
-/// Causes shown.
+/// The maximum number of causes listed.
 const CAUSES: usize = 8;
 
 /// Show uptime, outages and their causes
@@ -37,12 +37,12 @@ pub struct Args {
     target: Target,
 }
 
-/// Shows it.
+/// Runs the command.
 pub fn run(args: Args) -> ExitCode {
     report::end(show(&args))
 }
 
-/// What is said of a daemon that does not answer.
+/// Ends the warning about a daemon that does not respond.
 const MISSING: &str = "its figures are missing";
 
 fn show(args: &Args) -> Result<Code, Failure> {
@@ -71,7 +71,8 @@ fn show(args: &Args) -> Result<Code, Failure> {
     Ok(Code::Done)
 }
 
-/// Perhaps a path of a tree whose own daemon does not run while others do.
+/// Handles a path that no running daemon knows. It may belong to a tree whose own daemon is down, in which
+/// case the history is used.
 fn of_another(
     args: &Args,
     client: &Client,
@@ -88,7 +89,8 @@ fn of_another(
     }
 }
 
-/// From the histories, if there are any; that no daemon was reached is a failure all the same.
+/// Prints the figures from the histories on disk, if there are any. Returns `failure` either way, because no
+/// daemon was reached.
 fn last_known(args: &Args, since: Option<u64>, now: u64, failure: Failure) -> Result<Code, Failure> {
     if args.target.is_settled() && args.state.is_none() {
         return Err(failure);
@@ -120,9 +122,9 @@ fn print(args: &Args, found: Vec<Availability>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// One page per top: a tree, or the child asked for.
+/// Formats one page for each tree, or for the requested child.
 ///
-/// `zone`: seconds east of Greenwich at their beginning.
+/// `zone` is the UTC offset in seconds at the start of the period.
 pub(super) fn pages(found: &Availability, zone: i32, style: Style) -> Vec<String> {
     let mut pages = Vec::new();
     let mut rest = found.rows.as_slice();
@@ -151,7 +153,7 @@ fn page(found: &Availability, rows: &[Figures], zone: i32, style: Style) -> Stri
     out
 }
 
-/// `acs: 99.98% up since 2026-11-21 03:12:40, for 2d 4h`.
+/// Formats the heading, such as `acs: 99.988% up since 2026-11-21 03:12:40, 2d 4h ago`.
 fn head(found: &Availability, top: &Figures, zone: i32) -> String {
     let begin = match found.since == found.records_since {
         true => "since records begin, ",
@@ -186,7 +188,7 @@ fn line(row: &Figures, top: &str, style: Style) -> String {
     )
 }
 
-/// Cut, not rounded: what is not all is never shown as 100%.
+/// Formats a ratio as a percentage. It rounds down, so that only full availability is shown as 100%.
 fn percent(ratio: Option<f64>) -> String {
     match ratio {
         None => "-".to_owned(),
@@ -238,7 +240,7 @@ fn shares(title: &str, shares: &[Share], style: Style) -> String {
         lines.for_each(|line| out.push_str(&format!("{:>16}{line}\n", "")));
     }
     if shares.len() > CAUSES {
-        out.push_str(&format!("{:>16}and {} more: --json\n", "", shares.len() - CAUSES));
+        out.push_str(&format!("{:>16}and {} more; --json lists all\n", "", shares.len() - CAUSES));
     }
     out
 }

@@ -1,12 +1,14 @@
-//! `woodward chaos`: faults in a live tree, by a schedule that a seed gives, and a look at what becomes of them.
+//! `woodward chaos`: injects faults into a running tree on a seeded schedule, and checks that the tree
+//! recovers.
 //!
 //! ```text
-//! planned ─ its branch is up ─► done ─ all is up again, and explained ─► over
-//!    └────── it is not ───────► skipped       └─ not in time ──► broken
+//! planned ─ its branch is up ─► injected ─ all is up again, and explained ─► recovered
+//!    └────── otherwise ───────► skipped        └─ timeout ──► violation
 //! ```
 //!
-//! The faults themselves are done by the daemon ([`crate::runtime::faults`]), and are over by themselves if this program
-//! is killed. Each fault has a *case* here until its branch is up again; a branch has one case at a time.
+//! The daemon injects the faults ([`crate::runtime::faults`]), and they expire on their own if this program
+//! is killed. A fault's *branch* is the subtree that it may cause to restart. The fault is tracked as an
+//! [`ActiveFault`] until its branch is up again, and a branch has at most one active fault.
 
 mod schedule;
 mod tell;
@@ -32,11 +34,11 @@ use schedule::{ChaosPlan, Planned, schedule};
 use tell::ChaosPrinter;
 use watch::Watch;
 
-/// Between two looks.
+/// The time between two polls of the daemon.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Facts asked for at each look: rarely are there more.
+/// The number of events fetched per poll. There are rarely more new ones.
 const NEW_FACTS: usize = 100;
-/// A daemon that is away longer does not come back (ms).
+/// How long to wait for the daemon to come back before giving up, in milliseconds.
 const MAX_DAEMON_ABSENCE: u64 = 30_000;
 
 /// Inject faults into a running tree and verify recovery
@@ -76,7 +78,7 @@ pub struct Args {
     target: Target,
 }
 
-/// The mean time between two faults.
+/// Parses a rate such as `6/m` into the mean time between two faults.
 fn rate(text: &str) -> Result<Duration, String> {
     let (count, unit) = text.split_once('/').ok_or("expected a rate such as 6/m")?;
     let seconds = match unit {
@@ -96,7 +98,7 @@ fn kind(text: &str) -> Result<Kind, String> {
     Kind::named(text).filter(|kind| *kind != Kind::Daemon).ok_or_else(|| "no such fault".to_owned())
 }
 
-/// Does it; 0 only if nothing is broken.
+/// Runs the command. The exit code is 0 only if no invariant was violated.
 pub fn run(args: Args) -> ExitCode {
     report::end(chaos(&args))
 }
@@ -133,7 +135,7 @@ fn chaos(args: &Args) -> Result<Code, Failure> {
         let why = "no running service has a restart left within its limit, or --for is too short";
         return Err(Failure::new(Code::Failed, format!("cannot inject faults into {tree}: {why}")));
     }
-    // Whether it is allowed is better said before the first one.
+    // Fail before the first fault if the daemon does not allow chaos testing.
     let _: Option<Vec<Members>> = client.get(endpoint, "/v1/chaos")?;
     let last: Vec<FactLine> = client.get(endpoint, &format!("/v1/events?path={}&n=1", encode(&tree)))?;
     let patience = u64::try_from(args.patience.as_millis()).unwrap_or(u64::MAX);
@@ -154,7 +156,8 @@ fn chaos(args: &Args) -> Result<Code, Failure> {
     run.all(&planned, args.time)
 }
 
-/// What may be harmed: services that are up, with the account that their restarts count in.
+/// Returns the services that are up and eligible for faults, each with the restart budget that its restarts
+/// count against.
 fn targets(rows: &[Row], on: &[String]) -> Vec<schedule::Target> {
     let wanted = |row: &&Row| {
         row.kind == view::Kind::Service
@@ -179,34 +182,34 @@ fn is_up(row: &Row) -> bool {
     row.is_as_planned()
 }
 
-/// One run of it.
+/// The state of one chaos test.
 struct Run<'a> {
     client: &'a Client,
     endpoint: &'a Endpoint,
     tree: String,
     printer: ChaosPrinter,
     watch: Watch,
-    /// On the monotonic clock, ms.
+    /// The start of the run, in milliseconds on the monotonic clock.
     begin: u64,
     rows: Vec<Row>,
-    /// What was up at the begin, and is to be up again.
+    /// The paths that were up at the start, and must be up again after each fault.
     wanted: Vec<String>,
     cases: Vec<Case>,
-    /// Number and branch of every fault in a service, and when that was over.
+    /// Maps the number and branch of each fault in a service to the time it recovered, or `None` until then.
     affected: BTreeMap<(u64, String), Option<u64>>,
-    /// Since when the daemon does not answer.
+    /// The time since when the daemon has been unreachable.
     away: Option<u64>,
     patience: u64,
 }
 
-/// A fault that was done and is not over.
+/// A fault that was injected and has not recovered yet.
 struct Case {
     planned: Planned,
     done: Done,
     branch: String,
-    /// Since when, ms.
+    /// The time of the injection, in milliseconds on the monotonic clock.
     at: u64,
-    /// Every service of the tree before, and its generation.
+    /// The generation of every service of the tree before the fault.
     before: BTreeMap<String, u64>,
 }
 
@@ -227,7 +230,8 @@ impl Run<'_> {
             Client::pause(POLL_INTERVAL);
         }
         self.last_look()?;
-        // By the clock as it is now, as the daemon reckons.
+        // Derive the start time from the current wall clock, as the daemon does, because the clock may have
+        // been set during the run.
         let begin = clock::wall().saturating_sub(clock::now().0 - self.begin);
         let uri = format!("/v1/availability?path={}&since={begin}", encode(&self.tree));
         let found: Option<Availability> = self.client.get(self.endpoint, &uri).ok();
@@ -235,7 +239,8 @@ impl Run<'_> {
         Ok(if self.watch.broken.is_empty() { Code::Done } else { Code::Failed })
     }
 
-    /// All there is to see now. Whether the daemon answered.
+    /// Fetches the current state, checks the invariants and resolves faults that are over. Returns whether
+    /// the daemon responded.
     fn look(&mut self) -> Result<bool, Failure> {
         match self.see() {
             Ok((rows, processes)) => {
@@ -245,7 +250,7 @@ impl Run<'_> {
                 self.close()?;
                 Ok(true)
             }
-            // Its successor is on its way.
+            // The daemon is restarting.
             Err(problem) if matches!(problem.code, 69 | 75) => {
                 let since = *self.away.get_or_insert(clock::now().0);
                 if clock::now().0 - since > MAX_DAEMON_ABSENCE {
@@ -273,8 +278,8 @@ impl Run<'_> {
         self.rows.iter().find(|row| row.path == path)
     }
 
-    /// What a crash of `path` may drag along: of a root that restarts its children one by one the child's subtree, else
-    /// the whole tree.
+    /// Returns the subtree that a crash of `path` may restart. Under a `one_for_one` root, this is the root's
+    /// child that contains `path`. Otherwise it is the whole tree.
     fn branch(&self, path: &str) -> String {
         let root = path.split('/').next().unwrap_or(path);
         let alone = self
@@ -309,7 +314,7 @@ impl Run<'_> {
                 self.cases.push(Case { planned: planned.clone(), done, branch, at, before });
                 Ok(())
             }
-            // It has gone down since the last look, or the daemon has.
+            // The service or the daemon has gone down since the last poll.
             Err(problem) if matches!(problem.code, 69 | 75) => {
                 self.printer.skipped(at - self.begin, planned, &problem.error);
                 Ok(())
@@ -318,7 +323,7 @@ impl Run<'_> {
         }
     }
 
-    /// Why this fault has to be left out.
+    /// Returns why the fault cannot be injected now, or `None` if it can.
     fn not_now(&self, planned: &Planned) -> Option<String> {
         if planned.kind == Kind::Daemon {
             let dying = self.cases.iter().any(|case| case.planned.kind == Kind::Daemon);
@@ -344,7 +349,7 @@ impl Run<'_> {
         (schedule::cost(planned.kind) > left).then(|| "a restart would exceed its restart limit".to_owned())
     }
 
-    /// Cases whose branch is up again, or was not in time.
+    /// Removes the active faults that have recovered or timed out. A timeout is a violation.
     fn close(&mut self) -> Result<(), Failure> {
         let mut open = Vec::new();
         for case in std::mem::take(&mut self.cases) {
@@ -382,16 +387,16 @@ impl Run<'_> {
             || self.row(&case.planned.path).is_some_and(|row| row.generation > case.done.generation);
         let had_its_time = match case.planned.kind {
             Kind::Kill | Kind::KillAll | Kind::SlowStart | Kind::ExecFailure => restarted(),
-            // Whether the service ends with one of its processes is its own business.
+            // A service need not exit when one of its processes is killed.
             Kind::KillOne => restarted() || age > 1000,
             Kind::Hang | Kind::Flood => age > case.planned.time + 500,
-            // It dies within 50 ms of its answer, so who answers now is another one.
+            // The daemon dies within 50 ms of its response, so by now the daemon that responds is a new one.
             Kind::Daemon => age > 400,
         };
         had_its_time && self.missing(&case.branch).is_empty()
     }
 
-    /// Looks whether everything is explained.
+    /// Checks that `why` explains every restart in the fault's branch, and reports the recovery.
     fn over(&mut self, case: &Case, age: u64) -> Result<(), Failure> {
         let changed: Vec<(String, u64)> = self
             .rows
@@ -414,7 +419,7 @@ impl Run<'_> {
                 }
             }
         } else {
-            // Until now it may have been on its way.
+            // The branch may have been restarting up to this moment.
             if let Some(affected) = self.affected.get_mut(&(n, case.branch.clone())) {
                 *affected = Some(clock::now().0);
             }
@@ -430,7 +435,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// `None`: the daemon died just now; its successor is asked at the end.
+    /// Asks the daemon why `path` last changed. Returns `None` if the daemon has just died; the final check
+    /// then queries the next one.
     fn why(&self, path: &str) -> Result<Option<Why>, Failure> {
         match self.client.get(self.endpoint, &format!("/v1/why?path={}", encode(path))) {
             Ok(why) => Ok(Some(why)),
@@ -439,7 +445,8 @@ impl Run<'_> {
         }
     }
 
-    /// When all is over, nothing may be left, and everything is up.
+    /// Polls a few more times after the last fault, to check that no processes are left over and everything
+    /// is up.
     fn last_look(&mut self) -> Result<(), Failure> {
         for _ in 0..8 {
             Client::pause(POLL_INTERVAL);
@@ -453,7 +460,8 @@ impl Run<'_> {
     }
 }
 
-/// Whether somebody ended by itself, with an exit code: no death of a daemon does that.
+/// Returns whether a service in the incident exited on its own with an exit code. The death of a daemon never
+/// causes that.
 fn began_with_an_exit(why: &Why) -> bool {
     why.facts.iter().any(|step| {
         let fields = &step.fact.fields;
@@ -463,7 +471,8 @@ fn began_with_an_exit(why: &Why) -> bool {
     })
 }
 
-/// Whether this tells what became of the generation `before` of `path`: of its own end, or of whose it went along with.
+/// Returns whether `why` accounts for the end of generation `before` of `path`, either by its own exit or by
+/// that of another child.
 fn explains(why: &Why, path: &str, before: u64) -> bool {
     let ends = |kind: &str| matches!(kind, "ended" | "start_failed" | "sick" | "asked" | "killed");
     let mut facts = why.facts.iter().map(|step| &step.fact);

@@ -1,4 +1,4 @@
-//! `woodward check`: all errors of tree files, on standard output, so that editors can jump to them.
+//! `woodward check`: prints all errors in tree files to standard output, in a form that editors can jump to.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -150,7 +150,7 @@ fn severity_name(severity: Severity) -> &'static str {
     if severity == Severity::Error { "error" } else { "warning" }
 }
 
-/// The source excerpt is left out, because it may contain a secret.
+/// Returns the JSON form of a diagnostic. The source excerpt is left out, because it may contain a secret.
 fn diagnostic_json(diagnostic: &Diagnostic) -> Value {
     let place = diagnostic.place.as_ref();
     json!({
@@ -171,7 +171,8 @@ fn unplaced(severity: Severity, text: &str) -> Value {
     diagnostic_json(&Diagnostic { severity, message, place: None, excerpt: None, hint, allowed: None })
 }
 
-/// Services that do not depend on each other, and one could end all: that is the rule, and seldom wanted.
+/// Returns a note if one crashing service could stop a tree of several services. That is the default
+/// behavior, but it is seldom wanted.
 fn remark(plan: &Plan, file: &Path) -> Option<String> {
     let accounts = failing::accounts(&plan.tree);
     let services = plan.workers.len();
@@ -199,10 +200,10 @@ fn remark(plan: &Plan, file: &Path) -> Option<String> {
     ))
 }
 
-/// So many supervisors are looked at.
+/// The maximum number of restart budgets that [`escalation_note`] examines.
 const MAX_ACCOUNTS: usize = 8;
 
-/// `2 errors, 1 warning`.
+/// Counts the diagnostics in words, such as `2 errors, 1 warning`.
 pub fn summary(diagnostics: &[Diagnostic]) -> String {
     let errors = diagnostics.iter().filter(|diagnostic| diagnostic.severity == Severity::Error).count();
     let parts = [(errors, "error"), (diagnostics.len() - errors, "warning")];
@@ -214,18 +215,19 @@ fn count(n: usize, what: &str) -> String {
     format!("{n} {what}{}", if n == 1 { "" } else { "s" })
 }
 
-/// `NAME=VALUE` of `--var`.
+/// Parses the `NAME=VALUE` argument of `--var`.
 pub fn variable(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     Ok((name.to_owned(), value.to_owned()))
 }
 
-/// Reads a tree for a verb that needs a plan; what is wrong goes to standard output, as `check` prints it.
+/// Reads a tree file for a command that needs its plan. Errors go to standard output, in the format of
+/// `check`.
 pub fn reading(file: &Path, options: &Options) -> Result<(tree::Reading, Plan), Failure> {
     reading_for(file, options, false)
 }
 
-/// Like [`reading`]. With `json`, errors go to standard error, so that standard output has only JSON.
+/// Like [`read_tree`]. With `json`, errors go to standard error, so that standard output has only JSON.
 pub fn reading_for(file: &Path, options: &Options, json: bool) -> Result<(tree::Reading, Plan), Failure> {
     let mut reading = tree::read(file, options);
     match reading.plan.take() {

@@ -1,5 +1,5 @@
-//! `woodward run -- COMMAND`: one command, supervised in this process alone. The rules stand in
-//! [`woodward_keeper::init`].
+//! `woodward run -- COMMAND`: supervises a single command in this process, without a daemon. See
+//! [`woodward_keeper::init`] for the rules.
 
 use std::ffi::{CString, OsString};
 use std::os::unix::ffi::OsStringExt;
@@ -11,7 +11,7 @@ use woodward_keeper::init::{self, Command, Reach};
 use crate::diagnostic::quantities;
 use crate::report::Failure;
 
-/// How one command is supervised.
+/// The options for supervising a single command.
 #[cfg_attr(feature = "full", derive(clap::Args))]
 #[cfg_attr(feature = "full", group(skip))]
 #[cfg_attr(feature = "full", command(next_help_heading = "For run -- COMMAND"))]
@@ -45,7 +45,7 @@ pub(super) struct Args {
 }
 
 impl Args {
-    /// An option for a command, and no command.
+    /// Returns whether one of these options was given without a command.
     pub fn is_stray(&self) -> bool {
         let Args { command, signals, rewrite, success, grace, parent_death, verbose } = self;
         let lists = rewrite.is_empty() && success.is_empty();
@@ -53,13 +53,13 @@ impl Args {
         command.is_empty() && given
     }
 
-    /// `run -- COMMAND`, not `run FILE`.
+    /// Returns whether this is `run -- COMMAND` rather than `run FILE`.
     pub fn is_given(&self) -> bool {
         !self.command.is_empty()
     }
 }
 
-/// Does it.
+/// Runs the command under supervision and returns the exit code.
 pub(super) fn run(args: Args) -> ExitCode {
     let word = |word: OsString| CString::new(word.into_vec());
     let Ok(arguments) = args.command.into_iter().map(word).collect() else {
@@ -90,7 +90,7 @@ pub(super) fn rewrite(text: &str) -> Result<(u8, u8), String> {
     Ok((signal(from)?, if to == "0" { 0 } else { signal(to)? }))
 }
 
-/// In every spelling.
+/// Parses a signal number or name, with or without the `SIG` prefix.
 pub(super) fn signal(text: &str) -> Result<u8, String> {
     let number = quantities::signal(text)?;
     u8::try_from(number).map_err(|_| format!("signal {number} does not exist"))

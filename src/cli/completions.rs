@@ -25,7 +25,8 @@ _woodward_services() {
 complete -F _woodward_services -o bashdefault -o default woodward
 "#;
 
-/// Replaces the first line of the generated function, which is renamed by that.
+/// Replaces the first line of the generated function. This wraps the function and renames it to
+/// `_woodward_arguments`.
 const ZSH: &str = r#"_woodward() {
     local -a names
     names=(${(f)"$($words[1] complete -- "${(@Q)words[2,CURRENT]}" 2>/dev/null)"})
@@ -77,7 +78,7 @@ pub fn run(args: Args) -> ExitCode {
 
 /// Copies a command without its hidden subcommands and options. `clap_complete` would offer them, and clap cannot remove them.
 fn public(command: &Command) -> Command {
-    // clap wants names that live as long as the program, which is about to exit.
+    // clap needs `'static` names. Leaking them is harmless, because the program is about to exit.
     let leak = |name: &str| -> &'static str { name.to_owned().leak() };
     let copy = |arg: &Arg| {
         Arg::new(arg.get_id().clone())
@@ -122,7 +123,7 @@ pub fn complete(args: &CompleteArgs) -> ExitCode {
     Code::Done.into()
 }
 
-/// The next argument names something that a daemon runs.
+/// Indicates that the next argument is the name of a running service or tree.
 #[derive(Debug, PartialEq, Eq)]
 struct Expected<'a> {
     trees_only: bool,
@@ -130,7 +131,8 @@ struct Expected<'a> {
     socket: Option<&'a str>,
 }
 
-/// Returns what follows `words`, if that is the name of a service or a tree.
+/// Returns which kind of name is expected after `words`, or `None` if the next argument is not a service or
+/// tree.
 fn expected<'a>(mut command: &Command, words: &'a [String]) -> Option<Expected<'a>> {
     let (mut socket, mut operands, mut depth) = (None, 0, 0);
     // bash splits `--socket=PATH` into three words.

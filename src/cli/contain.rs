@@ -1,16 +1,21 @@
-//! `woodward contain`, hidden: stands for a container in a tree (`container` in a tree file).
+//! The hidden command `woodward contain`: a wrapper process that represents a container in a tree
+//! (`container` in a tree file).
 //!
 //! ```text
-//! Starting ── the engine has started it: READY=1 ──► Running ── it has ended ──► end as it ended
-//!     └── signals: to the engine                        └── signals: to its first process
+//! Starting ── the runtime started it: READY=1 ──► Running ── the container exited ──► exit with its status
+//!     └── signals go to the runtime                  └── signals go to the container's first process
 //! ```
 //!
-//! podman, crun and runc start a container and are gone. What they leave comes to this process, the sub-reaper: podman's
-//! monitor, whose end is that of the container and comes when all is tidied up, or the first process itself. docker's client
-//! stays, and stands for the first process. All of it is in a control group below that of the service, so it dies with
-//! this process, whoever kills that; what the engine has noted on its disk is removed by `contain --end`, the last thing that
-//! is run for the child.
-#![allow(clippy::disallowed_methods, reason = "an engine is a child of what stands for its container")]
+//! podman, crun and runc exit once they have started a container. This process is a subreaper, so it inherits
+//! the process that they leave behind. The process that it waits for depends on the runtime:
+//!
+//! * podman: its monitor, `conmon`, which exits with the container's status after cleaning up.
+//! * crun and runc: the container's first process.
+//! * docker: its client, which keeps running and represents the first process.
+//!
+//! All of these run in a cgroup below the service's, so they die when this process is killed. The runtime's
+//! state on disk is removed by `contain --end`, which is the last command run for the child.
+#![allow(clippy::disallowed_methods, reason = "the container runtime is a child of this wrapper process")]
 
 mod bundle;
 mod volumes;
@@ -38,17 +43,20 @@ use crate::plan::container::{Engine, LIMIT, Root, SPEAKS, name_of, own_words};
 use crate::plan::resources::{Controller, Home};
 use crate::report::{Code, Failure, say};
 
-/// Between two looks at what is on its way.
+/// The time between two queries of the container runtime.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
-/// The same, for what takes no longer than the end of a process.
+/// The polling interval while waiting for the container to be reparented, which takes only as long as a
+/// process exit.
 const HANDED_OVER: Duration = Duration::from_millis(1);
-/// For an engine to answer. Who is to stop gets SIGTERM if it has not told another signal by then.
+/// How long to wait for the container runtime. If it has not reported the image's stop signal by then,
+/// SIGTERM is used.
 const ANSWERS: Duration = Duration::from_secs(5);
-/// podman may need to be asked more than once about a container whose monitor was killed.
+/// How often a runtime command is tried. podman may need several attempts for a container whose monitor was
+/// killed.
 const ATTEMPTS: u32 = 20;
-/// What an engine ends with if it could not even begin.
+/// The exit code of podman and docker when they could not start the container.
 const NOT_STARTED: u8 = 125;
-/// Says whose a container is.
+/// The container label that identifies the service that owns the container.
 const LABEL: &str = "woodward";
 /// The highest limit on processes that Linux accepts. It stands for "unlimited": runc 1.4 reads 0 as one process, and podman 4
 /// turns -1 into 0.
@@ -89,7 +97,7 @@ fn engine(name: &str) -> Result<Engine, String> {
     Engine::of(name).ok_or_else(|| "expected podman, docker, crun or runc".to_owned())
 }
 
-/// Does it.
+/// Runs the command.
 pub fn run(args: Args) -> ExitCode {
     let path = std::env::var("WOODWARD_PATH").unwrap_or_default();
     let Some(name) = args.name.or_else(|| (!path.is_empty()).then(|| name_of(&path))) else {
@@ -103,7 +111,7 @@ pub fn run(args: Args) -> ExitCode {
             _ => sidecar::has_guests() == Some(false),
         };
         if is_on_its_way {
-            // The engine would say so in the middle of the service's own lines.
+            // Fail silently, because the runtime's error message would end up in the service's log.
             return Code::Failed.into();
         }
         let command: Vec<OsString> =
@@ -111,7 +119,8 @@ pub fn run(args: Args) -> ExitCode {
         let error = sidecar::execute(&command, sidecar::OURS);
         return container.cannot("run a command in", &error.to_string()).report();
     }
-    // Of a failover group: the kernel ends this process with the keeper, and the container has to end with it.
+    // In a failover group, the kernel kills this process when the keeper dies. A sidecar process then has to
+    // kill the container too.
     if !args.end && nix::sys::prctl::get_pdeathsig().is_ok_and(|signal| signal.is_some()) {
         let own = std::process::id().cast_signed();
         match sidecar::sidecar(&[]) {
@@ -133,7 +142,7 @@ pub fn run(args: Args) -> ExitCode {
             false => container.stand(&args.words, args.shutdown.map(|time| (args.stop_signal, time))).await,
         }
     });
-    // The thread that waits for signals is not waited for.
+    // Do not wait for the thread that is blocked waiting for signals.
     runtime.shutdown_background();
     match ended {
         Ok(End::Code(code)) => ExitCode::from(code),
@@ -149,7 +158,7 @@ struct Container {
 }
 
 impl Container {
-    /// The engine with the words of a verb, and the name behind them.
+    /// Returns the runtime command that consists of `words` and the container's name.
     fn call(&self, words: &[&str]) -> Vec<String> {
         let own = self.program().into_iter().chain(words.iter().copied().map(str::to_owned));
         own.chain([self.name.clone()]).collect()
@@ -158,13 +167,13 @@ impl Container {
     fn program(&self) -> Vec<String> {
         let mut program = vec![self.engine.name().to_owned()];
         if self.engine == Engine::Podman {
-            // systemd would put the container into a group that is not the service's.
+            // The systemd cgroup manager would put the container outside the service's cgroup.
             program.push("--cgroup-manager=cgroupfs".to_owned());
         }
         program
     }
 
-    /// Whether docker has started it.
+    /// Returns whether the runtime reports the container as running. Only used with docker.
     fn runs(&self) -> bool {
         let asked = self.call(&["container", "inspect", "--format={{.State.Running}}"]);
         let said = Command::new(&asked[0]).args(&asked[1..]).output();
@@ -185,7 +194,10 @@ impl Container {
         path.split(':').any(|directory| std::path::Path::new(directory).join(self.engine.name()).is_file())
     }
 
-    /// `deadline`: how long after which signal it is over with this process; `contain --end` does the rest.
+    /// Starts the container, forwards signals to it, and returns how it exited.
+    ///
+    /// `deadline` is a signal and a duration. This process kills itself that long after receiving the signal,
+    /// and `contain --end` cleans up.
     async fn stand(&self, words: &[String], deadline: Option<(Signal, Duration)>) -> Result<End, Failure> {
         let failed = |what: &str, error: std::io::Error| {
             Failure::new(Code::TryAgain, format!("cannot {what}: {error}"))
@@ -206,12 +218,12 @@ impl Container {
             let mut engine = Running::like_this_one(&command).map_err(|why| self.cannot("start", &why))?;
             let started = self.started(&mut engine, &mut signals, &mut early).await?;
             match started {
-                // docker's client has been there until the end.
+                // The docker client exits only when the container has, so the container has already finished.
                 Started::Gone if self.engine == Engine::Docker => return Ok(End::Well),
                 Started::Gone => break self.left().await,
                 Started::Stays => {
                     let pid = engine.pid();
-                    // It is waited for by its number, like the others.
+                    // The client is reaped by its PID below, like the processes of the other runtimes.
                     std::mem::forget(engine);
                     break pid;
                 }
@@ -230,7 +242,7 @@ impl Container {
                                 .cannot("start", "a running container with that name has another owner")
                                 .hint(hint));
                         }
-                        // The engine still has it in its books, after a loss of power say.
+                        // The runtime still has a record of an old container, for example after a power loss.
                         Some(true) => {
                             say(format_args!(
                                 "removing the container {} left by an earlier start",
@@ -248,7 +260,7 @@ impl Container {
         if let Some(manager) = Manager::find().filter(|_| !speaks(&words)) {
             manager.tell("READY=1").map_err(|e| failed("report readiness", e))?;
         }
-        let ended = Process::open(process).map_err(|e| failed("monitor it", e))?;
+        let ended = Process::open(process).map_err(|e| failed("monitor the container", e))?;
         let told = self.told(process);
         tokio::pin!(told);
         let mut known = None;
@@ -265,7 +277,8 @@ impl Container {
                     if signal == Signal::SIGTERM {
                         signal = stop;
                     }
-                    // 0 is whoever has been too quick to be seen, and others may have ended just now.
+                    // A PID of 0 means that the process exited before it was found. It may also have exited
+                    // just now, so errors are ignored.
                     if first > 0 {
                         let _ = kill(Pid::from_raw(first), signal);
                         if ends && is_frozen(first) {
@@ -316,8 +329,8 @@ impl Container {
         }
     }
 
-    /// Who gets the signals of a container that has started, and what it is stopped with: its image may want another signal
-    /// than SIGTERM. `process`: whose end is that of the container.
+    /// Returns the PID that receives signals for the running container, and its stop signal, which the image
+    /// may override. `process` is the process whose exit means that the container has exited.
     async fn told(&self, process: i32) -> (i32, Signal) {
         if self.engine.is_runtime() {
             return (process, Signal::SIGTERM);
@@ -329,8 +342,8 @@ impl Container {
         (first.unwrap_or_else(|| self.likely(process)), signal_of(stop.trim()).unwrap_or(Signal::SIGTERM))
     }
 
-    /// Somebody has paused it: it hears no signal until it goes on, and where groups are of version 1 not even SIGKILL ends it.
-    /// docker does this itself.
+    /// Resumes a paused container. A paused container does not handle signals, and with cgroup v1 even
+    /// SIGKILL does not terminate it. docker resumes it by itself.
     async fn unpause(&self) {
         let verb = if self.engine.is_runtime() { "resume" } else { "unpause" };
         if let Err(why) = sidecar::asked(&self.call(&[verb])).await {
@@ -338,7 +351,7 @@ impl Container {
         }
     }
 
-    /// The first process of a container, if the engine does not say which that is.
+    /// Guesses the container's first process when the runtime does not report it.
     fn likely(&self, process: i32) -> i32 {
         match self.engine {
             Engine::Podman => sidecar::children(process).first().copied().unwrap_or(0),
@@ -346,8 +359,8 @@ impl Container {
         }
     }
 
-    /// Waits until the engine has started the container, or has not. `early`: signals that come while the container may run
-    /// already, which are for that.
+    /// Waits until the runtime has started the container or has failed to. Signals that arrive when the
+    /// container may already be running are queued in `early`, to be forwarded to it later.
     async fn started(
         &self,
         engine: &mut Running,
@@ -377,7 +390,8 @@ impl Container {
                 () = &mut running => return Ok(Started::Stays),
                 Some(signal) = signals.recv() => match signal {
                     _ if has_ended(pid) || self.monitor().is_some() => early.push_back(signal),
-                    // crun would end by it as if another container were in the way, and runc keeps it to itself.
+                    // Do not forward the signal. crun would exit as if another container had the same name,
+                    // and runc would swallow it.
                     Signal::SIGTERM | Signal::SIGINT | Signal::SIGQUIT if self.engine.is_runtime() => {
                         return Ok(Started::Stopped(signal));
                     }
@@ -387,13 +401,14 @@ impl Container {
         }
     }
 
-    /// What the engine has left to this process: whose end is that of the container.
+    /// Returns the process that the runtime left behind and whose exit means that the container has exited,
+    /// or 0 if there is none.
     async fn left(&self) -> i32 {
         if !self.engine.is_runtime() {
             return self.monitor().unwrap_or(0);
         }
         let Some(first) = bundle::first_process(&self.name) else { return 0 };
-        // crun goes while a process of its own is still on its way out, whose child the container is until then.
+        // crun exits before one of its helper processes, which is the container's parent until it exits too.
         let own = std::process::id().cast_signed();
         let handed_over = async {
             while !sidecar::children(own).contains(&first) {
@@ -407,19 +422,22 @@ impl Container {
         first
     }
 
-    /// podman's monitor, which is there a moment before the container runs, and before podman has gone.
+    /// Returns the PID of podman's monitor. The monitor appears shortly before the container runs and before
+    /// podman exits.
     fn monitor(&self) -> Option<i32> {
         let mut children = sidecar::children(std::process::id().cast_signed()).into_iter();
         children.find(|pid| self.engine == Engine::Podman && is_monitor(&pid.to_string()))
     }
 
-    /// Whether what the engine has by this name may be removed: it is of this child, or dead. `None`: there is nothing.
+    /// Returns whether the existing container with this name may be removed, because it is dead or its owner
+    /// is one of `names`. Returns `None` if there is no such container.
     async fn may_go(&self, names: &[String]) -> Result<Option<bool>, String> {
         let state = match self.engine {
             Engine::Podman => "{{.State.ConmonPid}}",
             Engine::Docker => "{{.State.Running}}",
             Engine::Crun | Engine::Runc => {
-                // Each release of them has other words for one that it does not know.
+                // Any error counts as an unknown container, because the message for that differs between
+                // releases.
                 let Ok(state) = sidecar::asked(&self.call(&["state"])).await else { return Ok(None) };
                 let is_ours = names.iter().any(|name| state.contains(&format!("\"{name}\"")));
                 return Ok(Some(!state.contains("\"running\"") || is_ours));
@@ -437,14 +455,14 @@ impl Container {
         Ok(Some(!lives || names.iter().any(|name| name == label)))
     }
 
-    /// The last thing: nothing is left of it afterwards, in the books of the engine neither.
+    /// Removes what is left of the container, including the runtime's record of it. This implements `--end`.
     async fn end(&self) -> Result<(), Failure> {
         let group = sidecar::lent();
-        // Where no group could be lent, the container has the name without one.
+        // If no cgroup could be delegated, the container was labeled with the owner ID that needs no cgroup.
         let mut names = vec![child_of(group.as_deref()), child_of(None)];
         names.retain(|name| !name.is_empty());
         let found = match self.may_go(&names).await {
-            // An engine that is not here has started nothing.
+            // A runtime that is not installed cannot have started anything.
             Err(_) if !self.is_here() => Ok(None),
             Err(_) => patiently(|| self.may_go(&names)).await,
             found => found,
@@ -468,7 +486,7 @@ impl Container {
             Engine::Docker => self.call(&["rm", "--force"]),
             Engine::Crun | Engine::Runc => self.call(&["delete", "--force"]),
         };
-        // podman forgets to tell its runtime of a container whose monitor was killed.
+        // podman does not delete the container from its OCI runtime if the monitor was killed.
         let runtimes = match self.engine {
             Engine::Podman => {
                 let asked =
@@ -480,13 +498,13 @@ impl Container {
         patiently(|| if_known(&command)).await.map_err(|why| self.cannot("remove", &why))?;
         if let Some(command) = runtimes {
             let command: Vec<String> = command.split_whitespace().map(str::to_owned).collect();
-            // It may know of nothing.
+            // The OCI runtime may not know the container, so errors are ignored.
             let _ = sidecar::asked(&command).await;
         }
         Ok(())
     }
 
-    /// The command that starts it.
+    /// Returns the command that starts the container.
     fn starting(&self, words: &[String], group: Option<&str>) -> Result<Vec<String>, String> {
         let speaks = speaks(words);
         let (own, words) = words.split_at(own_words(words));
@@ -520,7 +538,7 @@ impl Container {
     }
 }
 
-/// What an engine answers about a container; `None`: it knows of none.
+/// Runs a runtime command for a container and returns its output, or `None` if the container does not exist.
 async fn if_known(command: &[String]) -> Result<Option<String>, String> {
     match sidecar::asked(command).await {
         Err(why) if why.to_lowercase().contains("no such container") || why.contains("does not exist") => {
@@ -530,7 +548,7 @@ async fn if_known(command: &[String]) -> Result<Option<String>, String> {
     }
 }
 
-/// The first answer of an engine that is no error, or its last error.
+/// Calls `ask` up to [`MAX_ATTEMPTS`] times. Returns the first success or the last error.
 async fn patiently<T, F: Future<Output = Result<T, String>>>(ask: impl Fn() -> F) -> Result<T, String> {
     for _ in 1..ATTEMPTS {
         if let Ok(answer) = ask().await {
@@ -545,7 +563,8 @@ fn is_monitor(pid: &str) -> bool {
     fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.trim() == "conmon")
 }
 
-/// Its control group stands still. Where groups are not in their usual places it is taken for one that does not.
+/// Returns whether the process's cgroup is frozen. Returns `false` if cgroups are not mounted at their usual
+/// paths.
 fn is_frozen(pid: i32) -> bool {
     let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
     let says = |place: &str, group: &str, file: &str, word: &str| {
@@ -561,13 +580,13 @@ fn is_frozen(pid: i32) -> bool {
     })
 }
 
-/// A child has ended; it is still to be waited for.
+/// Returns whether a child process has exited, without reaping it.
 fn has_ended(child: Pid) -> bool {
     let look = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
     !matches!(waitid(Id::Pid(child), look), Ok(WaitStatus::StillAlive))
 }
 
-/// The signals that have come `early` first.
+/// Returns the next signal to forward, taking those queued in `early` first.
 async fn next(early: &mut VecDeque<Signal>, signals: &mut mpsc::UnboundedReceiver<Signal>) -> Option<Signal> {
     match early.pop_front() {
         Some(signal) => Some(signal),
@@ -575,7 +594,8 @@ async fn next(early: &mut VecDeque<Signal>, signals: &mut mpsc::UnboundedReceive
     }
 }
 
-/// Sockets that were opened for this process are for the next one: each has its own number in `LISTEN_PID`.
+/// Wraps `command` so that it inherits this process's listening sockets. `LISTEN_PID` must be the PID of the
+/// process that uses them.
 fn with_sockets(command: Vec<String>) -> Vec<String> {
     if std::env::var_os("LISTEN_FDS").is_none() {
         return command;
@@ -584,7 +604,8 @@ fn with_sockets(command: Vec<String>) -> Vec<String> {
     shell.into_iter().chain(command).collect()
 }
 
-/// Which child of which woodward it is, the same at each start: by its control group, or that of the unit.
+/// Returns an ID for the service that owns the container, which is the same at every start. It is derived
+/// from the cgroup of the service or unit, or from the service's path if there is no cgroup.
 fn child_of(group: Option<&str>) -> String {
     match group {
         Some(group) if group.contains("/woodward-") => sidecar::child_of(group).to_owned(),
@@ -593,7 +614,7 @@ fn child_of(group: Option<&str>) -> String {
     }
 }
 
-/// Engines tell of a signal as shells do.
+/// Decodes a runtime's exit code. Like shells, runtimes report death by a signal as 128 plus its number.
 fn end_with(code: i32) -> End {
     match code {
         0 => End::Well,
@@ -602,7 +623,7 @@ fn end_with(code: i32) -> End {
     }
 }
 
-/// `SIGINT`, `INT` or `2`, as engines write it.
+/// Parses a signal in the forms that runtimes print: `SIGINT`, `INT` or `2`.
 fn signal_of(text: &str) -> Option<Signal> {
     match text.parse::<i32>() {
         Ok(number) => Signal::try_from(number).ok(),
@@ -610,25 +631,26 @@ fn signal_of(text: &str) -> Option<Signal> {
     }
 }
 
-/// What became of the engine's start.
+/// The result of the runtime's start command.
 #[derive(Clone, Copy)]
 enum Started {
-    /// The container runs, and the engine has gone.
+    /// The runtime exited successfully. Except with docker, the container is now running.
     Gone,
-    /// It runs, and the engine's client stays with it.
+    /// The container is running, and the runtime's client stays attached to it.
     Stays,
-    /// With this exit code; the engine has said why.
+    /// The runtime failed with this exit code, and has printed the reason.
     Failed(u8),
-    /// It was asked to stop meanwhile. What there is of the container ends with this process.
+    /// This signal requested a stop during the start. Any processes of the container die with this process.
     Stopped(Signal),
 }
 
-/// The service itself says when it is ready.
+/// Returns whether the service in the container reports readiness itself.
 fn speaks(words: &[String]) -> bool {
     words[..own_words(words)].iter().any(|word| word == SPEAKS)
 }
 
-/// What an engine ends with and complains of; `None`: it is not here, or hangs.
+/// Runs a runtime command and returns its exit status and standard error. Returns `None` if it is not
+/// installed or does not finish within `time`.
 fn answer(command: &mut Command, time: Duration) -> Option<Output> {
     let mut engine =
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().ok()?;
@@ -645,7 +667,7 @@ fn answer(command: &mut Command, time: Duration) -> Option<Output> {
     engine.wait_with_output().ok()
 }
 
-/// Images that the engines of this host do not have, for `check`.
+/// Returns a warning for each image in `plan` that is not on this host. Used by `check`.
 pub fn missing_images(plan: &Plan) -> Vec<String> {
     let mut said = Vec::new();
     let mut silent = Vec::new();
@@ -659,7 +681,8 @@ pub fn missing_images(plan: &Plan) -> Vec<String> {
         if image.contains("${") || silent.contains(&name) {
             continue;
         }
-        // An engine that is not here has been told of, and one that cannot answer has not said no.
+        // A missing runtime is reported elsewhere, and a runtime error does not mean that the image is
+        // missing.
         let is_missing = |asked: Output| match container.engine {
             Engine::Docker => String::from_utf8_lossy(&asked.stderr).to_lowercase().contains("no such image"),
             _ => asked.status.code() == Some(1),
@@ -676,7 +699,8 @@ pub fn missing_images(plan: &Plan) -> Vec<String> {
     said
 }
 
-/// The control group of the service does not hold the container in this limit.
+/// Returns whether the limit's controller is on cgroup v1. In that case the service's cgroup does not apply
+/// the limit to the container.
 fn is_of_v1(limit: &str) -> bool {
     let controller = match limit.split(['-', '=']).next() {
         Some("memory") => Controller::Memory,
@@ -686,7 +710,8 @@ fn is_of_v1(limit: &str) -> bool {
     matches!(controller.home(), Home::V1(_))
 }
 
-/// Who is to say something to the manager finds its socket inside.
+/// Returns the runtime options that make the notify socket and the watchdog interval available inside the
+/// container.
 fn socket() -> Vec<String> {
     let variable = |name: &str| std::env::var(name).ok().map(|value| (name.to_owned(), value));
     let Some((_, socket)) = variable("NOTIFY_SOCKET").filter(|(_, socket)| socket.starts_with('/')) else {
@@ -697,7 +722,8 @@ fn socket() -> Vec<String> {
     [format!("--volume={socket}:{socket}")].into_iter().chain(told).collect()
 }
 
-/// A container has the limits of every service. podman passes on all but two by itself.
+/// Returns the `--ulimit` options that give the container the service's resource limits. podman passes on all
+/// except `nofile` and `nproc` by itself.
 fn ulimits(engine: Engine) -> Vec<String> {
     const PASSED: &[(&str, Resource)] = &[
         ("core", Resource::RLIMIT_CORE),
@@ -710,7 +736,7 @@ fn ulimits(engine: Engine) -> Vec<String> {
     let given = [("nofile", Resource::RLIMIT_NOFILE), ("nproc", Resource::RLIMIT_NPROC)];
     let passed = PASSED.iter().copied().filter(|_| engine == Engine::Docker);
     let written = |limit: u64| if limit == RLIM_INFINITY { "-1".to_owned() } else { limit.to_string() };
-    // podman brings its own limit down to what the kernel has numbers for, and a container cannot have more.
+    // podman lowers its own `nproc` limit to `pid_max`, and a container cannot exceed that.
     let numbers =
         fs::read_to_string("/proc/sys/kernel/pid_max").ok().and_then(|text| text.trim().parse().ok());
     let both = given.into_iter().chain(passed).filter_map(|(name, resource)| {
@@ -721,10 +747,11 @@ fn ulimits(engine: Engine) -> Vec<String> {
     both.collect()
 }
 
-/// All that can be passed on.
+/// Blocks all signals that can be forwarded, and returns a channel that receives them. See
+/// [`Container::supervise`] for `deadline`.
 fn signals(deadline: Option<(Signal, Duration)>) -> nix::Result<mpsc::UnboundedReceiver<Signal>> {
     let mut signals = SigSet::all();
-    // The kernel's own words to this process.
+    // The kernel sends these signals about this process itself, so they are not forwarded.
     for own in
         [Signal::SIGCHLD, Signal::SIGSEGV, Signal::SIGBUS, Signal::SIGILL, Signal::SIGFPE, Signal::SIGPIPE]
     {
@@ -744,7 +771,7 @@ fn signals(deadline: Option<(Signal, Duration)>) -> nix::Result<mpsc::UnboundedR
             }
             match signal {
                 Ok(signal) if sender.send(signal).is_ok() => {}
-                // A real-time signal, which has no name here.
+                // `Signal` cannot represent real-time signals, so they are ignored.
                 Err(Errno::EINVAL) => {}
                 Ok(_) | Err(_) => break,
             }
@@ -761,7 +788,7 @@ mod tests {
     async fn a_runtime_that_is_to_stop_while_it_starts_does_not_start_again() {
         for engine in [Engine::Crun, Engine::Runc] {
             let container = Container { engine, name: "t.web".to_owned() };
-            // It ends by no signal but SIGKILL.
+            // This process ignores SIGTERM.
             let command = ["sh", "-c", "trap '' TERM; while :; do sleep 1; done"].map(str::to_owned);
             let mut running = Running::like_this_one(&command).unwrap();
             let (sender, mut signals) = mpsc::unbounded_channel();

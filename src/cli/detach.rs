@@ -1,4 +1,5 @@
-//! `woodward run --detach`: woodward goes into the background; here it is waited for until all is up.
+//! `woodward run --detach`: forks woodward into the background, and waits in the foreground until all
+//! services are up.
 
 use std::fs::File;
 use std::io::Write;
@@ -22,14 +23,15 @@ use crate::record::console::LOG;
 use crate::record::format::from_rfc3339;
 use crate::report::{self, Code, Failure};
 
-/// It has to be up for so long.
+/// How long everything must stay up before the start counts as successful.
 const SETTLE_TIME: Duration = Duration::from_millis(500);
-/// Last lines shown of a woodward that has ended.
+/// The number of log lines shown if woodward has already exited.
 const LINES: usize = 20;
-/// As long as it takes.
+/// A timeout so long that it never expires.
 const NO_TIMEOUT: Duration = Duration::from_secs(10 * 365 * 86_400);
 
-/// `Ok(None)`: this process is to be woodward; else how the command ends.
+/// Forks. Returns `None` in the background process, which goes on to run woodward. In the foreground process,
+/// waits for the start and returns the exit code.
 pub(super) fn begin(places: &Places, timeout: &Timeout) -> Result<Option<ExitCode>, Failure> {
     let cannot = |path: &Path, error: std::io::Error| {
         Failure::new(Code::NotPermitted, format!("cannot run in the background: {}: {error}", path.display()))
@@ -46,7 +48,8 @@ pub(super) fn begin(places: &Places, timeout: &Timeout) -> Result<Option<ExitCod
     Ok(Some(report::end(outcome)))
 }
 
-/// What a woodward in the background writes to: beside the history, or where there is no room for it in the run state.
+/// Opens the log file of a background woodward. It is in the history directory or, if that fails, in the run
+/// state directory.
 pub(super) fn log(places: &Places) -> Result<(PathBuf, File), (PathBuf, std::io::Error)> {
     let open = |directory: &PathBuf| {
         let path = directory.join(LOG);
@@ -59,8 +62,9 @@ pub(super) fn log(places: &Places) -> Result<(PathBuf, File), (PathBuf, std::io:
     beside.map_or_else(|| open(&places.run), Ok)
 }
 
-/// Waits until everything at and below `path` is up and stays so for `settle`, or will not come up. `Err`: woodward has
-/// ended, with this exit code; `end` says so.
+/// Waits until everything at and below `path` has been up for `settle`, or will not come up.
+///
+/// `end` returns woodward's exit code once it has exited. That code is then returned as the outer `Err`.
 pub(super) fn until_up(
     path: Option<&str>,
     target: &Target,
@@ -73,7 +77,7 @@ pub(super) fn until_up(
             ended = end();
             ended.is_some()
         });
-        // What has no condition of readiness is up when it has been executed, and may end at once.
+        // A service without a readiness probe is up as soon as it is executed, but may exit right away.
         Client::pause(settle);
         if let Some(code) = ended.or_else(&mut end) {
             return Err(code);
@@ -88,12 +92,13 @@ pub(super) fn until_up(
     }
 }
 
-/// Until everything is up, will not come up, or woodward has ended.
+/// Waits until everything is up, something will not come up, or woodward has exited, and reports the result.
 fn follow(pid: Pid, places: &Places, log: &Path, before: u64) -> Result<Code, Failure> {
     let target = Target::at(places.socket.clone());
     let found = loop {
         match until_up(None, &target, SETTLE_TIME, || end_of(pid)) {
-            // Its daemon is gone and woodward is not: another one comes, or it is about to end, and then that says more.
+            // The daemon is gone but the keeper is not. Either a new daemon starts, or woodward is about to
+            // exit, which gives a better error.
             Ok(Err(failure)) if failure.code == Code::NoDaemon => {}
             Ok(found) => break found?,
             Err(code) => return over(code, log, before),
@@ -112,7 +117,8 @@ fn follow(pid: Pid, places: &Places, log: &Path, before: u64) -> Result<Code, Fa
     }
 }
 
-/// Woodward has ended already: what it said is said here, and its end is the command's.
+/// Handles an early exit of woodward: prints the last lines that it logged after offset `before`, and passes
+/// on its exit code.
 fn over(code: i32, log: &Path, before: u64) -> Result<Code, Failure> {
     let output = std::fs::read(log).unwrap_or_default();
     let output =
@@ -123,8 +129,8 @@ fn over(code: i32, log: &Path, before: u64) -> Result<Code, Failure> {
     }
     lines[lines.len().saturating_sub(LINES)..].iter().for_each(|line| report::say(without_timestamp(line)));
     if code != 0 {
-        // Whatever woodward says ends a line: here something is missing, as on a full disk. A file that may grow no more
-        // (`ulimit -f`) is to be an error, too, not the end of this process.
+        // All of woodward's output ends with a newline, so a missing one suggests lost output, as on a full
+        // disk. Block SIGXFSZ so that reaching `ulimit -f` gives an error instead of killing this process.
         let _ = SigSet::from(Signal::SIGXFSZ).thread_block();
         if !output.ends_with('\n')
             && let Err(error) =
@@ -146,7 +152,7 @@ fn without_timestamp(line: &str) -> &str {
     line.split_once(' ').filter(|(first, _)| from_rfc3339(first).is_some()).map_or(line, |(_, rest)| rest)
 }
 
-/// The exit code of a child that has ended.
+/// Returns the exit code of the child process, or `None` if it is still running.
 fn end_of(pid: Pid) -> Option<i32> {
     match waitpid(pid, Some(WaitPidFlag::WNOHANG)) {
         Ok(WaitStatus::Exited(_, code)) => Some(code),

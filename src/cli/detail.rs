@@ -1,4 +1,4 @@
-//! One child in full: state, command, keys, last runs, last lines.
+//! Formats the details of one child: its state, command, settings, last runs and last lines of output.
 
 use super::page;
 use super::style::{Style, blanks, wrap};
@@ -9,23 +9,23 @@ use crate::record::condition::{Condition, Status, Verdict};
 use crate::record::format::{self, leaf};
 use crate::runtime::view::{Kind, Row, State};
 
-/// Where and when it is looked at.
+/// The current time and the terminal's properties, which the formatting depends on.
 #[derive(Clone, Copy, Debug)]
 pub struct Looks {
-    /// Milliseconds since 1970, UTC.
+    /// The current time, in milliseconds since the Unix epoch.
     pub now: u64,
-    /// Seconds east of Greenwich at a moment.
+    /// Returns the UTC offset in seconds at a given time.
     pub zone: fn(u64) -> i32,
-    /// What the output can show.
+    /// The colors and characters that the output supports.
     pub style: Style,
     /// The width of the terminal.
     pub columns: usize,
 }
 
-/// Where the values of the keys begin.
+/// The column at which the values begin.
 const VALUE: usize = 14;
 
-/// The details. `subtree` is the page of a supervisor, empty for a worker.
+/// Formats the details of a child. `subtree` is the status page of a supervisor, and is empty for a service.
 pub fn detail(shown: &Shown, verdict: &Verdict, subtree: &str, looks: Looks) -> String {
     let Some(row) = shown.rows.first() else {
         return format!("{}: not present; a temporary service is removed once it has finished\n", shown.path);
@@ -73,7 +73,7 @@ pub fn detail(shown: &Shown, verdict: &Verdict, subtree: &str, looks: Looks) -> 
     out
 }
 
-/// `! acs/manager: parked, retry in 3m: exit 1, 4 times in 10m; for 12m`
+/// Formats the heading, such as `! acs/manager: parked, retry in 3m: exit 1, 4 times in 10m; for 12m`.
 fn head(status: Status<'_>, looks: Looks) -> String {
     let row = status.row;
     let since = format::from_rfc3339(&row.since).unwrap_or(looks.now);
@@ -102,7 +102,7 @@ fn plus(state: String, reason: &str) -> String {
     if reason.is_empty() { state } else { format!("{state}; {reason}") }
 }
 
-/// `12.3M`, as sizes are written in tree files.
+/// Formats a size in the notation of tree files, such as `12.3M`.
 fn size(bytes: u64) -> String {
     let units = [(1u64 << 30, "G"), (1 << 20, "M"), (1 << 10, "K")];
     match units.into_iter().find(|(unit, _)| bytes >= *unit) {
@@ -111,7 +111,7 @@ fn size(bytes: u64) -> String {
     }
 }
 
-/// As a shell would take it.
+/// Quotes a command so that it can be pasted into a shell.
 fn quoted(command: &[String]) -> String {
     let plain = |word: &str| {
         !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:=@,+%".contains(c))
@@ -123,7 +123,7 @@ fn quoted(command: &[String]) -> String {
     words.collect::<Vec<_>>().join(" ")
 }
 
-/// When, how long, how ended.
+/// Formats the last runs, each with its start time, duration and exit status.
 fn runs(runs: &[Run], looks: Looks) -> String {
     if runs.is_empty() {
         return String::new();
@@ -148,7 +148,7 @@ fn runs(runs: &[Run], looks: Looks) -> String {
     out
 }
 
-/// The last lines; a supervisor's with the child in front.
+/// Formats the last lines of output. For a supervisor, each line is prefixed with the name of the child.
 fn lines(row: &Row, lines: &[Line], looks: Looks) -> String {
     if lines.is_empty() {
         return String::new();
@@ -162,7 +162,7 @@ fn lines(row: &Row, lines: &[Line], looks: Looks) -> String {
     out
 }
 
-/// A line of a child as a terminal may show it.
+/// Makes a line of a service's output safe to print on a terminal.
 pub fn shown(text: &str, _: Style) -> String {
     format::printable(text).into_owned()
 }

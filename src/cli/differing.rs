@@ -1,20 +1,20 @@
-//! How two texts differ, as `diff -u` shows it.
+//! Formats the difference between two texts, like `diff -u`.
 
 use similar::{ChangeTag, TextDiff};
 
 use super::style::{Colour, Style};
 use crate::secrets::hide;
 
-/// Unchanged lines around a change.
+/// The number of unchanged lines shown around a change.
 const AROUND: usize = 3;
 
-/// A unified diff; empty if nothing differs.
+/// Returns a unified diff, or an empty string if the texts are equal.
 pub(super) fn unified(from: &str, to: &str, old: &str, new: &str, style: Style) -> String {
     let hunks = hunks(old, new, style);
     if hunks.is_empty() { hunks } else { format!("--- {from}\n+++ {to}\n{hunks}") }
 }
 
-/// A unified diff without its first two lines. Secrets are masked.
+/// Returns a unified diff without the `---` and `+++` header lines. Secrets are masked.
 pub(super) fn hunks(old: &str, new: &str, style: Style) -> String {
     let mut out = String::new();
     for hunk in TextDiff::from_lines(old, new).unified_diff().context_radius(AROUND).iter_hunks() {

@@ -1,4 +1,4 @@
-//! `woodward events`.
+//! `woodward events`: prints the event log.
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -50,7 +50,7 @@ pub fn run(args: Args) -> ExitCode {
     report::end(events(&args).map(|()| Code::Done))
 }
 
-/// The consequence of a daemon that does not respond.
+/// Ends the warning about a daemon that does not respond.
 const MISSING: &str = "its events are missing";
 
 fn events(args: &Args) -> Result<(), Failure> {

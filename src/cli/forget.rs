@@ -1,4 +1,4 @@
-//! `woodward forget`.
+//! `woodward forget`: deletes the history and run state of trees that are not running.
 
 use std::io;
 use std::path::PathBuf;
@@ -27,7 +27,7 @@ pub struct Args {
     target: Target,
 }
 
-/// Forgets them, all or none.
+/// Runs the command. All trees are checked before any is deleted.
 pub fn run(args: Args) -> ExitCode {
     report::end(forget(&args).map(|()| Code::Done))
 }

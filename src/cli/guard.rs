@@ -1,4 +1,4 @@
-//! `woodward guard`: the verbs of [`crate::guard`].
+//! `woodward guard`: the subcommands that [`crate::guard`] implements.
 
 use std::process::ExitCode;
 
@@ -18,7 +18,7 @@ enum Guard {
     Lock(lock::Args),
 }
 
-/// Guards.
+/// Runs the command.
 pub fn run(args: Args) -> ExitCode {
     let done = match args.guard {
         Guard::Proxy(args) => proxy::run(args),

@@ -1,8 +1,9 @@
-//! Other people's words for our verbs.
+//! Hints for unknown commands: the woodward equivalents of other tools' commands, and corrections of typos.
 
 use crate::control::resolve;
 
-/// Verb of `systemctl`, `supervisorctl`, `docker compose`, `svc` and what it is called here.
+/// Commands of tools such as `systemctl`, `supervisorctl`, `docker compose` and `svc`, each with its woodward
+/// equivalent.
 const WORDS: &[(&str, &str)] = &[
     ("attach", "woodward cannot attach to a service; to follow its output, use woodward logs -f PATH"),
     ("cat", "woodward plan FILE PATH"),
@@ -51,7 +52,7 @@ const WORDS: &[(&str, &str)] = &[
     ("what-if", "woodward cluster what-if kill NODE"),
 ];
 
-/// What to type instead of `word`, which is none of `ours`.
+/// Suggests what to type instead of the unknown command `word`. `ours` lists the valid commands.
 pub fn verb(word: &str, ours: &[&str]) -> Option<String> {
     if let Some((_, hint)) = WORDS.iter().find(|(theirs, _)| *theirs == word) {
         return Some((*hint).to_owned());

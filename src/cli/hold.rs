@@ -1,4 +1,4 @@
-//! `woodward hold`.
+//! `woodward hold`: suspends automatic restarts.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -19,7 +19,7 @@ pub struct Args {
     request: RequestArgs,
 }
 
-/// Holds them.
+/// Runs the command.
 pub fn run(args: Args) -> ExitCode {
     let mut query = Vec::new();
     if let Some(time) = args.time {

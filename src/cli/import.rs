@@ -1,12 +1,14 @@
-//! `woodward import`: trees from what others have written down about a deployment. What an import means stands in
-//! [`crate::acs`]; here are directories, files that are there already, and what is said.
+//! `woodward import`: converts the configuration of other tools to tree files.
 //!
-//! | what lies there | what happens |
+//! This file also has the file handling and output of `import acs-cdb`; the conversion is in [`crate::acs`].
+//! Existing files are treated as follows:
+//!
+//! | Existing file | Result |
 //! |---|---|
-//! | nothing | written |
-//! | a tree of an import, as it was written | written anew, the differences are shown |
-//! | a tree that somebody changed, or wrote | refused with the differences; written with `--force` |
-//! | a tree of an import for a host that has nothing now | left there, and said |
+//! | None | The tree is written. |
+//! | An unmodified tree from an earlier import | It is overwritten, and the differences are shown. |
+//! | A tree that was edited or written manually | The differences are shown. It is overwritten only with `--force`. |
+//! | An imported tree for a host that no longer runs anything | It is kept and reported. |
 
 mod files;
 
@@ -91,10 +93,10 @@ struct AcsCdb {
     force: bool,
 }
 
-/// Name of a tree file in the directory of its host.
+/// The name of the tree file in each host's directory.
 const TREE: &str = "acs.toml";
 
-/// Does it.
+/// Runs the command.
 pub fn run(args: Args) -> ExitCode {
     report::end(match &args.from {
         From::AcsCdb(args) => acs_cdb(args),
@@ -108,7 +110,7 @@ pub fn run(args: Args) -> ExitCode {
     })
 }
 
-/// `[CONTAINER=]HOST`.
+/// Parses the `[CONTAINER=]HOST` argument of `--host`.
 fn host(text: &str) -> Result<(Option<String>, String), String> {
     let (container, host) = match text.rsplit_once('=') {
         Some((container, host)) => (Some(container.to_owned()), host),
@@ -159,14 +161,14 @@ fn acs_cdb(args: &AcsCdb) -> Result<Code, Failure> {
         return Err(Failure::new(Code::Failed, message).hint(hint));
     }
     let trees = import.trees.iter().filter(|(host, text)| there.get(*host) != Some(*text));
-    // Before anything is said: a reader that goes away ends the program.
+    // Write the files before printing, because a closed output pipe terminates the program.
     let written = write(dir, &trees.collect::<Vec<_>>());
     report::print(&text);
     written?;
     with_layers(dir, import.trees.keys())
 }
 
-/// Trees that are written are checked with the layers of the site, which may name what is no longer there.
+/// Checks each written tree together with its local layers, which may refer to children that no longer exist.
 fn with_layers<'a>(dir: &Path, hosts: impl Iterator<Item = &'a String>) -> Result<Code, Failure> {
     for host in hosts {
         let file = dir.join(host).join(TREE);
@@ -177,7 +179,7 @@ fn with_layers<'a>(dir: &Path, hosts: impl Iterator<Item = &'a String>) -> Resul
                 &diagnostics.iter().map(|diagnostic| format!("{diagnostic}\n")).collect::<String>(),
             );
             let message =
-                format!("cannot plan {} with its layers: {}", file.display(), summary(&diagnostics));
+                format!("cannot load {} with its layers: {}", file.display(), summary(&diagnostics));
             return Err(Failure::new(Code::Config, message)
                 .hint("the tree was written; update its layers to match it"));
         }
@@ -185,7 +187,7 @@ fn with_layers<'a>(dir: &Path, hosts: impl Iterator<Item = &'a String>) -> Resul
     Ok(Code::Done)
 }
 
-/// What would become of the files that are there.
+/// How an import would change the existing tree files.
 struct Changes {
     lines: Vec<String>,
     diffs: String,
@@ -239,7 +241,7 @@ impl Changes {
     }
 }
 
-/// Trees that lie in the directory, by host.
+/// Reads the trees that are already in the directory, keyed by host.
 fn there(dir: &Path) -> Result<BTreeMap<String, String>, Failure> {
     let mut there = BTreeMap::new();
     let entries = match fs::read_dir(dir) {
@@ -262,15 +264,16 @@ fn there(dir: &Path) -> Result<BTreeMap<String, String>, Failure> {
     Ok(there)
 }
 
-/// Writes everything beside its place first and then puts it there: a reader sees an old tree or a new one, and a full
-/// disk changes nothing.
+/// Writes all trees to temporary files, then renames them into place. So a reader never sees a partial tree,
+/// and a full disk changes nothing.
 fn write(dir: &Path, trees: &[(&String, &String)]) -> Result<(), Failure> {
     let mut ready = Vec::new();
     for (host, text) in trees {
         let file = dir.join(host).join(TREE);
-        // Whoever runs it goes on reading it, whatever the umask of this import; a link stays one.
+        // Replace the target of a symbolic link, not the link. The owner and mode are copied below, so that
+        // the tree stays readable whatever the umask.
         let file = fs::canonicalize(&file).unwrap_or(file);
-        // Links of several hosts may lead into one directory.
+        // The name includes the host, because the links of several hosts may point into one directory.
         let fresh = file.with_file_name(format!(".{host}.{TREE}.new"));
         let written = fs::create_dir_all(dir.join(host)).and_then(|()| {
             let mut out = fs::File::create(&fresh)?;
@@ -314,7 +317,7 @@ fn input(args: &AcsCdb) -> Result<acs::Input, Failure> {
     })
 }
 
-/// The directory of the records.
+/// Returns the `MACI` directory, which contains the records.
 fn maci(cdb: &Path) -> Result<PathBuf, Failure> {
     let itself = (cdb.file_name().is_some_and(|name| name == "MACI")).then(|| cdb.to_path_buf());
     let candidates = [cdb.join("CDB/MACI"), cdb.join("MACI")].into_iter().chain(itself);

@@ -1,4 +1,4 @@
-//! `woodward is-up`.
+//! `woodward is-up`: checks or waits until services are up.
 
 use std::collections::{HashMap, HashSet};
 use std::process::ExitCode;
@@ -21,11 +21,11 @@ use crate::record::format::{from_rfc3339, is_within, parent};
 use crate::report::{self, Code, Failure};
 use crate::runtime::view::{Row, State};
 
-/// Between two questions while waiting.
+/// The time between two queries while waiting.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// Between two looks at whether it waits in vain.
+/// The time between two checks of whether waiting is pointless.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
-/// A daemon that is replaced or started again is back within this time.
+/// The time within which a daemon that is upgraded or restarted is expected to be back.
 const MAX_DAEMON_ABSENCE: Duration = Duration::from_secs(5);
 
 /// Exit with 0 if every service is up or has completed
@@ -69,10 +69,10 @@ pub fn run(args: Args) -> ExitCode {
     }))
 }
 
-/// What is up, and why the rest is not.
+/// The result of a check: whether everything is up and, if not, why.
 pub(super) struct Found {
     pub up: Up,
-    /// The trees in which something is missing.
+    /// The status of the trees in which something is not up.
     report: Report,
     /// The ids of the running trees.
     trees: Vec<String>,
@@ -154,7 +154,7 @@ impl Progress {
         };
         let returning: Vec<&Row> = found.report.rows.iter().filter(comes_back).collect();
         let stays_down = |Status { row, verdict }: &Status<'_>| match row.state {
-            // It may be started again once it has stopped.
+            // A stopping service may be started again once it has stopped.
             State::Stopping => false,
             State::Waiting if !returning.is_empty() => false,
             State::Backoff => row.held.is_some() && !comes_back(row),
@@ -171,7 +171,8 @@ impl Progress {
         self.stuck.iter().any(|row| before.contains(row))
     }
 
-    /// There was a daemon, or a tree that gave up, and nobody has begun anew.
+    /// Returns an error if waiting for an unreachable daemon is pointless, because woodward has exited or a
+    /// tree gave up and was not started again.
     fn has_ended(&mut self, paths: &[&str], target: &Target, now: Time) -> Option<Failure> {
         self.stuck.clear();
         if now < self.since + PROGRESS_INTERVAL || now < self.looked + PROGRESS_INTERVAL {
@@ -212,7 +213,8 @@ fn gave_up(paths: &[&str], target: &Target) -> Option<Failure> {
     Some(Failure::new(Code::NoDaemon, message).hint(format!("woodward why {tree}")))
 }
 
-/// `told`: with the rows of what is not up.
+/// Asks the daemons whether `paths` are up. If `with_status` is set, also fetches the status that explains
+/// what is not up.
 fn ask(paths: &[&str], target: &Target, told: bool) -> Result<Found, Failure> {
     let client = target.client()?;
     let mut asked = Vec::new();
@@ -240,7 +242,8 @@ fn ask(paths: &[&str], target: &Target, told: bool) -> Result<Found, Failure> {
     judge(found, client.silent().filter(|_| paths.is_empty()))
 }
 
-/// While a daemon is `silent` nobody knows whether all is up; what is missing elsewhere is missing all the same.
+/// Returns the error of a `silent` daemon if everything else is up, because the result is then unknown. If
+/// something is already known to be down, that is the result.
 fn judge(found: Found, silent: Option<&Problem>) -> Result<Found, Failure> {
     match silent {
         Some(silent) if found.up.up => Err(silent.clone().into()),
@@ -271,7 +274,7 @@ impl Found {
             let why = rows.get(path.as_str()).map(|status| page::how(*status, now, clock::zone(now)));
             style.text(format!("{path}  {}", why.unwrap_or_default()).trim_end())
         };
-        // Of a supervisor that is not up its children tell more.
+        // Leave out a supervisor if one of its children is listed, because the child is more specific.
         let above: HashSet<&str> = self.up.missing.iter().filter_map(|path| parent(path)).collect();
         let mut missing: Vec<&String> =
             self.up.missing.iter().filter(|path| !above.contains(path.as_str())).collect();

@@ -1,4 +1,4 @@
-//! What was last known of trees whose daemon does not run: their histories, folded.
+//! Reconstructs the last known state of trees whose daemon is not running, by replaying their histories.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -22,29 +22,31 @@ use crate::runtime::view::{Held, Kind, Row, State};
 /// A tree that has not been seen for this long (in milliseconds) is no longer reported as missing or failed.
 pub const MAX_TREE_AGE: u64 = 7 * 86_400_000;
 
-/// One tree as it was left.
+/// The last known state of one tree.
 #[derive(Clone, Debug)]
 pub struct Last {
-    /// All facts that can be read, oldest first.
+    /// All readable events, oldest first.
     pub all: Vec<FactLine>,
-    /// The place of the first one of its last run.
+    /// The index of the first event of the tree's last run.
     begin: usize,
-    /// Its rows at the end of them.
+    /// The status rows after the last event.
     pub rows: Vec<Row>,
-    /// The last fact of its daemon: milliseconds since 1970, UTC.
+    /// The time of the daemon's last event, in milliseconds since the Unix epoch.
     pub seen: u64,
 }
 
-/// A row while facts are folded into it.
+/// Builds a status row by replaying events.
 pub(super) struct Folded {
-    /// As it is after them.
+    /// The row after the events so far.
     pub row: Row,
-    /// The incident its reason is from.
+    /// The incident that the row's reason comes from.
     incident: u64,
 }
 
-/// All trees with a history that can be read. With a socket of its own (`elsewhere`) a daemon may be any: then only what
-/// is in `state` is its history.
+/// Returns all trees that have a readable history.
+///
+/// `elsewhere` means that a socket was given explicitly. The default histories may then belong to another
+/// daemon, so only the history in `state` is used.
 pub fn known(state: Option<&Path>, elsewhere: bool) -> Vec<Last> {
     if elsewhere && state.is_none() {
         return Vec::new();
@@ -79,17 +81,18 @@ pub fn failed<'a>(trees: impl IntoIterator<Item = &'a Last>) -> Report {
     failed
 }
 
-/// All facts of what was kept.
+/// Reads all stored events of a tree, with their times corrected for changes of the clock.
 pub fn facts(kept: &Kept) -> Option<Vec<FactLine>> {
     history::read_with(kept.history.as_deref(), kept.run.as_deref()).ok().map(steady)
 }
 
-/// The daemon of a tree that is known is not there, while others are.
+/// Returns the error for a known tree whose daemon is not running, although other daemons are.
 pub fn absent() -> Failure {
     Failure::new(Code::NoDaemon, "cannot reach its daemon: it is not running").hint("woodward run FILE")
 }
 
-/// No daemon has a path that is known: [`absent`], or its tree runs without it by now.
+/// Returns the error for a path that is in a history but that no daemon has. Either its daemon is not
+/// running, or the path was removed from the running tree.
 pub fn gone(client: &Client, path: &str) -> Failure {
     let tree = path.split('/').next().unwrap_or(path);
     if path != tree && client.locate(tree).is_ok_and(|(_, found)| found == tree) {
@@ -99,7 +102,7 @@ pub fn gone(client: &Client, path: &str) -> Failure {
     absent()
 }
 
-/// The one tree and full path that `asked` means.
+/// Resolves `asked` to one tree and a full path in it.
 pub fn locate<'a>(known: &'a [Last], asked: &str) -> Result<(&'a Last, String), Failure> {
     let paths = || known.iter().flat_map(|last| last.rows.iter().map(|row| row.path.as_str()));
     let found = resolve::candidates(asked, paths());
@@ -118,28 +121,29 @@ pub fn locate<'a>(known: &'a [Last], asked: &str) -> Result<(&'a Last, String), 
         }
         several => {
             let several = resolve::listed(several);
-            Err(Failure::usage(format!("cannot tell which {asked} is meant:{several}"))
-                .hint("write more of the path"))
+            Err(Failure::usage(format!("cannot choose a path: {asked} matches several:{several}"))
+                .hint("give a longer part of the path"))
         }
     }
 }
 
-/// Whether `pid` is a process of `path`: the mark in its environment, unless it has overwritten that, says so.
+/// Returns whether `pid` belongs to the service `path`, judging by `WOODWARD_PATH` in its environment. A
+/// process that has overwritten its environment is not recognized.
 fn is_marked(pid: i32, path: &str) -> bool {
     let wanted = format!("WOODWARD_PATH={path}");
     std::fs::read(format!("/proc/{pid}/environ"))
         .is_ok_and(|environ| environ.split(|byte| *byte == 0).any(|entry| entry == wanted.as_bytes()))
 }
 
-/// Ids of the trees that ran together when their daemon was seen last, in the order of their starts.
+/// Returns the IDs of the trees that the daemon was last running, in start order.
 fn together(facts: &[FactLine]) -> Vec<String> {
-    // Each with whether it is over.
+    // The flag is whether the tree has finished.
     let mut trees: Vec<(&str, bool)> = Vec::new();
     for fact in facts {
         let root = fact.path.split('/').next().unwrap_or_default();
         let starts = fact.path == root && fact.is(FactKind::Starting);
         let boots = fact.is(FactKind::DaemonStarted) && !fact.flag("follows");
-        // Whatever was there before is of an earlier run.
+        // All trees seen so far belong to an earlier run.
         if boots || starts && trees.iter().all(|(_, over)| *over) {
             trees.clear();
         }
@@ -156,8 +160,8 @@ fn together(facts: &[FactLine]) -> Vec<String> {
 }
 
 impl Last {
-    /// Each tree of a daemon, with the facts about itself and about woodward; those about trees of earlier runs are with the
-    /// first one.
+    /// Splits a daemon's history by tree. Each tree gets its own events and those about woodward itself. The
+    /// first tree also gets the events of trees from earlier runs.
     fn each(all: Vec<FactLine>, run: Option<&Path>) -> Vec<Last> {
         let trees = together(&all);
         let Some(seen) = all.last().map(|fact| fact.at) else { return Vec::new() };
@@ -177,7 +181,8 @@ impl Last {
         parts.into_iter().filter_map(last).collect()
     }
 
-    /// `None`: nothing in it. `run`: its run state, where its keeper has noted what runs.
+    /// Builds the last known state from a tree's events, or returns `None` if there are none. `run` is the
+    /// run state directory, where the keeper records the running processes.
     fn of(all: Vec<FactLine>, run: Option<&Path>) -> Option<Last> {
         let root = |fact: &FactLine| !fact.path.contains('/');
         // Each run of a tree begins with the start of its root.
@@ -216,9 +221,10 @@ impl Last {
         if self.end().is_some() { report } else { report.into_unknown() }
     }
 
-    /// Nobody is there who would start or stop anything: what lives is up, all else is over.
+    /// Corrects the rows for the absence of a daemon: a service with a live process is up, and nothing is
+    /// starting, stopping or waiting.
     fn settle(&mut self, noted: &[Noted]) {
-        // Of two of a name the first.
+        // If two processes have the same name, the first one wins.
         let noted: HashMap<&str, i32> =
             noted.iter().rev().map(|noted| (noted.name.as_str(), noted.pid)).collect();
         for row in self.rows.iter_mut().filter(|row| row.kind != Kind::Supervisor) {
@@ -245,18 +251,19 @@ impl Last {
         }
     }
 
-    /// How many of its processes still live.
+    /// Returns the number of rows whose process is still alive.
     pub fn living(rows: &[Row]) -> usize {
         rows.iter().filter(|row| row.pid.is_some()).count()
     }
 
-    /// The facts of its last run, oldest first.
+    /// Returns the events of the last run, oldest first.
     pub fn facts(&self) -> &[FactLine] {
         &self.all[self.begin..]
     }
 }
 
-/// The rows that these facts leave behind, each supervisor before its children, in order of first mention.
+/// Replays events into status rows. Each supervisor precedes its children, and siblings are in order of first
+/// appearance.
 pub fn rows(facts: &[FactLine]) -> Vec<Row> {
     let mut order: Vec<&str> = Vec::new();
     let mut folded: HashMap<&str, Folded> = HashMap::new();
@@ -292,12 +299,12 @@ pub fn rows(facts: &[FactLine]) -> Vec<Row> {
 }
 
 impl Folded {
-    /// Before any fact.
+    /// Creates a blank row.
     pub fn new(path: &str) -> Folded {
         Folded { row: blank(path), incident: 0 }
     }
 
-    /// What a fact changes. The reasons are those that a daemon would show.
+    /// Updates the row with an event. The reasons match those that a running daemon shows.
     pub fn fold(&mut self, fact: &FactLine) {
         let row = &mut self.row;
         row.generation = row.generation.max(fact.generation);
@@ -316,7 +323,7 @@ impl Folded {
             FactKind::Parked => State::Parked,
             FactKind::Restart | FactKind::DraggedAlong => {
                 row.restarts += 1;
-                // A counted restart follows from an end, which is the reason.
+                // A restart that counts toward the limit follows an exit, which has already set the reason.
                 let reason = match fact.word("with") {
                     Some(with) => Some(format!("restarted with {}", format::leaf(with))),
                     None => (fact.number("count") == Some(0)).then(|| by("restarted")),
@@ -350,7 +357,7 @@ impl Folded {
         let how = || Some(fact.end().unwrap_or(&fact.text).to_owned());
         let reason = match fact.kind() {
             FactKind::StoppedByHand => Some(by("stopped")),
-            // It was asked for: whoever asked has been named.
+            // The exit was requested, and the reason already names the requester.
             FactKind::Ended if fact.flag("asked") && self.incident == fact.incident => None,
             FactKind::Ended => match (fact.number("exit_signal"), fact.word("exit")) {
                 (Some(_), Some(signal)) if !fact.flag("asked") => Some(format!("killed by {signal}")),
@@ -427,10 +434,10 @@ mod tests {
             fact(7, "b/y", "starting"),
         ];
         assert_eq!(of(&facts), [(7, "a a/x".to_owned()), (7, "b b/y".to_owned())]);
-        // One that ends and is started anew takes nothing from the other.
+        // Restarting one tree does not affect the other.
         facts.extend([fact(8, "b", "tree_ended"), fact(9, "b", "starting")]);
         assert_eq!(of(&facts), [(9, "a a/x".to_owned()), (9, "b".to_owned())]);
-        // After a power cut only one of them came back.
+        // After a power failure, only one of the trees came back.
         facts.extend([fact(10, "", "daemon_started"), fact(11, "b", "starting")]);
         assert_eq!(of(&facts), [(11, "b".to_owned())]);
     }

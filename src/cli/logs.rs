@@ -1,4 +1,4 @@
-//! `woodward logs`.
+//! `woodward logs`: prints the output of services.
 
 mod files;
 pub(super) mod filter;
@@ -59,11 +59,11 @@ pub struct Args {
 
 /// The number of lines that are shown by default.
 const LINES: usize = 50;
-/// This is more lines than a daemon has in memory.
+/// A line count that exceeds what any daemon has in memory.
 const ALL: usize = 1_000_000_000;
-/// A longer list of paths would not fit into a request, so it is applied by the client.
+/// The maximum length of the path list in a request. With a longer list, the client does the filtering.
 const MAX_QUERY: usize = 8 << 10;
-/// The consequence of a daemon that does not respond.
+/// Ends the warning about a daemon that does not respond.
 const MISSING: &str = "its lines are missing";
 
 /// Runs the command.

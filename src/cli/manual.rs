@@ -1,5 +1,5 @@
-//! `woodward manual DIR`: the manual pages, made of what the command line and the tables of keys say of themselves. For
-//! those who make packages.
+//! `woodward manual DIR`: writes the manual pages, for packagers. They are generated from the command-line
+//! definition and the tables of keys.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -22,7 +22,7 @@ pub struct Args {
     markdown: bool,
 }
 
-/// Writes them.
+/// Runs the command.
 pub fn run(args: &Args) -> ExitCode {
     let cannot = |error: std::io::Error| {
         Failure::new(Code::Failed, format!("cannot write to {}: {error}", args.directory.display()))
@@ -50,7 +50,7 @@ fn pages(command: &clap::Command, path: &str, directory: &Path) -> std::io::Resu
         pages(below, &help::join(path, below.get_name()), directory)?;
     }
     let name = page_name(path);
-    // `Command` wants a name that lives as long as the program, which is about to exit.
+    // `Command` needs a `'static` name. Leaking it is harmless, because the program is about to exit.
     let title: &'static str = name.clone().leak();
     let man = Man::new(command.clone().name(title)).source(format!("woodward {}", env!("CARGO_PKG_VERSION")));
     let mut page = Vec::new();
@@ -120,7 +120,7 @@ fn closing_sections(path: &str) -> String {
     text + ".BR woodward\\-tree (5),\n.BR woodward.toml (5)\n"
 }
 
-/// Text of a page: nothing in it is a request of troff.
+/// Escapes text so that troff does not interpret any of it as a request.
 fn plain(text: &str) -> String {
     let text = text.replace('\\', "\\e").replace('-', "\\-");
     let first = text
@@ -161,7 +161,7 @@ fn tree() -> String {
          woodward plan FILE shows how it would run.",
     );
     page.push('\n');
-    // The schema is made of the reader's own tables.
+    // The schema is generated from the key tables of the tree file parser.
     let schema: serde_json::Value = serde_json::from_str(&schema::schema()).unwrap_or_default();
     let places = [
         ("KEYS OF THE TREE", schema.get("properties")),

@@ -1,4 +1,4 @@
-//! `woodward metrics`.
+//! `woodward metrics`: prints the metrics of all trees in the OpenMetrics format.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -20,7 +20,7 @@ pub struct Args {
     target: Target,
 }
 
-/// Prints them.
+/// Runs the command.
 pub fn run(args: Args) -> ExitCode {
     report::end(print(&args))
 }

@@ -1,8 +1,9 @@
-//! The command line: one file per verb, each with its `Args` and a `run` that ends in an exit code.
+//! The command line. Each command has its own file, with an `Args` type and a `run` function that returns the
+//! exit code.
 //!
-//! What all verbs share stands in [`report`]: exit codes, and errors as `cannot …: …` with a `hint: …` on a line of
-//! its own. Verbs that talk to a daemon use [`crate::control::client`]; what they print is made by pure functions
-//! from what the daemon answered.
+//! All commands use [`report`] for exit codes and errors. An error reads `cannot …: …`, with an optional
+//! `hint: …` on the next line. Commands that talk to a daemon use [`crate::control::client`], and format its
+//! responses with pure functions.
 
 mod act;
 mod apply;
@@ -84,8 +85,8 @@ struct Cli {
     verb: Verb,
 }
 
-// The texts of one verb are put together when it is read: those of all would take longer than what units of systemd ask
-// at each start of a service.
+// `defer` builds the options and help of a command only when that command is used. Building them all would
+// take longer than the commands that systemd units run at every service start.
 #[derive(Subcommand)]
 #[command(defer = true)]
 enum Verb {
@@ -146,7 +147,7 @@ enum Verb {
     Manual(manual::Args),
 }
 
-/// Reads the command line and does what it says.
+/// Parses the command line and runs the command.
 pub fn main() -> ExitCode {
     let mut args = std::env::args_os().skip(1);
     if args.next().is_some_and(|verb| verb == stage::VERB) {
@@ -223,7 +224,8 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// The command line with its verb: systemd calls a generator by its name.
+/// Inserts the `generator` command if the program was started under the generator's file name, which is how
+/// systemd runs it.
 fn line(args: impl Iterator<Item = OsString>) -> impl Iterator<Item = OsString> {
     let mut args = args.peekable();
     let name = args.peek().map(Path::new).and_then(Path::file_name);
@@ -308,7 +310,8 @@ fn refused(error: &clap::Error, words: &[OsString]) -> ExitCode {
     }
 }
 
-/// The verbs a command line begins with, each with a blank behind it. What follows them may be in any encoding.
+/// Returns the command and subcommand names at the start of `words`, each followed by a space. The remaining
+/// arguments need not be UTF-8.
 fn verbs(words: impl Iterator<Item = OsString>) -> String {
     let program = definition();
     let (mut at, mut verbs) = (&program, String::new());
@@ -335,7 +338,7 @@ mod tests {
     fn every_verb_says_what_it_does_in_80_columns() {
         let mut line = command();
         let mut pages = vec![line.render_help().to_string()];
-        // `help` lists all verbs once more, by name.
+        // The `help` command is skipped, because it repeats all commands as its subcommands.
         for verb in line.get_subcommands_mut().filter(|verb| verb.get_name() != "help") {
             assert!(verb.get_about().is_some(), "{} has no description", verb.get_name());
             pages.push(verb.render_help().to_string());

@@ -1,56 +1,56 @@
-//! Which faults, where and when: from the seed, the tree and the options alone, so that the same of these gives the same
-//! faults.
+//! Builds the fault schedule. It depends only on the seed, the tree and the options, so a run can be
+//! reproduced.
 //!
-//! No account of restarts is used up: of what a limit allows in its period one restart is always left, so the schedule
-//! by itself makes nobody give up.
+//! The schedule stays within every restart budget, and leaves one restart spare if the limit allows more than
+//! one. So the schedule alone never makes a supervisor give up.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
 use crate::runtime::faults::Kind;
 
-/// What is wanted.
+/// The parameters of a schedule.
 #[derive(Clone, Debug)]
 pub(super) struct ChaosPlan {
     pub(super) seed: u64,
-    /// How long.
+    /// The length of the run.
     pub(super) time: Duration,
-    /// One fault in this time, on the average.
+    /// The mean time between two faults.
     pub(super) every: Duration,
-    /// Which kinds.
+    /// The kinds of fault to choose from.
     pub(super) kinds: Vec<Kind>,
-    /// The tree, for what is done to its daemon.
+    /// The path of the tree, which is the target of daemon faults.
     pub(super) tree: String,
 }
 
-/// A child that may be harmed, and the account its restarts count in.
+/// A service that faults may be injected into, and the restart budget that its restarts count against.
 #[derive(Clone, Debug)]
 pub(super) struct Target {
     pub(super) path: String,
-    /// Whose account: the child's own, or its supervisor's.
+    /// The path that owns the restart budget: the service itself or its supervisor.
     pub(super) account: String,
-    /// Restarts in the period.
+    /// The number of restarts allowed per period.
     pub(super) intensity: u32,
-    /// Seconds.
+    /// The period of the restart limit, in seconds.
     pub(super) period: u32,
 }
 
-/// One fault to come.
+/// A scheduled fault.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub(super) struct Planned {
-    /// Its number, from 1.
+    /// The number of the fault, starting at 1.
     pub(super) n: u64,
-    /// Milliseconds from the begin.
+    /// The injection time, in milliseconds from the start of the run.
     pub(super) at: u64,
     pub(super) path: String,
     pub(super) kind: Kind,
-    /// Milliseconds that it lasts, where it has a length.
+    /// The duration in milliseconds, or 0 for an instantaneous fault.
     pub(super) time: u64,
-    /// Which process, where there is a choice.
+    /// A random number that selects the process, if there are several.
     pub(super) pick: u64,
 }
 
-/// All of them, and how many found no place within the limits.
+/// Returns the faults, and the number of faults omitted because no restart budget had room for them.
 pub(super) fn schedule(plan: &ChaosPlan, targets: &[Target]) -> (Vec<Planned>, u64) {
     let mut random = Random(plan.seed);
     let mut accounts: HashMap<&str, Vec<u64>> = HashMap::new();
@@ -58,7 +58,7 @@ pub(super) fn schedule(plan: &ChaosPlan, targets: &[Target]) -> (Vec<Planned>, u
     let every = u64::try_from(plan.every.as_millis()).unwrap_or(u64::MAX).max(1);
     let end = u64::try_from(plan.time.as_millis()).unwrap_or(u64::MAX);
     loop {
-        // Half to one and a half of the mean.
+        // The gap is between 0.5 and 1.5 times the mean.
         at += every / 2 + random.below(every + 1);
         if at >= end || plan.kinds.is_empty() {
             return (planned, left_out);
@@ -91,22 +91,24 @@ pub(super) fn schedule(plan: &ChaosPlan, targets: &[Target]) -> (Vec<Planned>, u
     }
 }
 
-/// Restarts that a fault may lead to.
+/// Returns the number of restarts that a fault may cause.
 pub(super) fn cost(kind: Kind) -> usize {
     match kind {
         Kind::Flood | Kind::Daemon => 0,
-        // What hangs may be found sick.
+        // A hung service may fail its health check and be restarted.
         Kind::Kill | Kind::KillOne | Kind::KillAll | Kind::Hang | Kind::SlowStart => 1,
         Kind::ExecFailure => 2,
     }
 }
 
-/// Of a limit one restart is left, if it allows more than one.
+/// Returns how many restarts of a limit the schedule may use. One is kept spare if the limit allows more than
+/// one.
 fn allowed(intensity: u32) -> usize {
     intensity.saturating_sub(1).max(intensity.min(1)) as usize
 }
 
-/// Shortest and longest, ms; in a short run nothing lasts longer than an eighth of it.
+/// Returns the minimum and maximum duration of a fault in milliseconds. No fault lasts longer than an eighth
+/// of the run.
 fn lengths(kind: Kind, end: u64) -> (u64, u64) {
     let (least, most) = match kind {
         Kind::Hang => (500, 5000),
@@ -118,7 +120,7 @@ fn lengths(kind: Kind, end: u64) -> (u64, u64) {
     (least.min(most), most)
 }
 
-/// SplitMix64, so that a seed means the same in every version and on every machine.
+/// A SplitMix64 generator, so that a seed gives the same faults in every version and on every machine.
 struct Random(u64);
 
 impl Random {
@@ -130,7 +132,7 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// From 0 to `n` - 1.
+    /// Returns a number in `0..n`.
     fn below(&mut self, n: u64) -> u64 {
         self.next() % n.max(1)
     }

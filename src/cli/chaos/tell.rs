@@ -1,4 +1,4 @@
-//! What chaos prints: a line per fault and per recovery as they happen, and the sum.
+//! The output of `woodward chaos`: a line for each fault and each recovery as they happen, then a summary.
 
 use std::time::Duration;
 
@@ -14,20 +14,20 @@ use crate::record::format::{about, span};
 use crate::report::{self, Failure};
 use crate::runtime::faults::{Done, Kind};
 
-/// Tells it, and keeps count.
+/// Prints progress and collects the results.
 pub(super) struct ChaosPrinter {
     json: bool,
     style: Style,
     tally: Tally,
 }
 
-/// All of it, as `--json` prints it.
+/// The results of a run, in the form that `--json` prints.
 #[derive(Default, Serialize)]
 struct Tally {
     seed: u64,
     tree: String,
     planned: Vec<Planned>,
-    /// Slots for which no limit had room.
+    /// The number of faults omitted because they would have exceeded a restart limit.
     left_out: u64,
     faults: Vec<Outcome>,
     skipped: Vec<Skipped>,
@@ -38,15 +38,15 @@ struct Tally {
 #[derive(Serialize)]
 struct Outcome {
     n: u64,
-    /// Milliseconds from the begin.
+    /// The injection time, in milliseconds from the start of the run.
     at: u64,
     #[serde(flatten)]
     done: Done,
     path: String,
     kind: Kind,
-    /// Milliseconds until all of its branch was up again and the fault was over.
+    /// The milliseconds until the fault had expired and its whole branch was up again.
     over_after: Option<u64>,
-    /// Services that were started again.
+    /// The number of services that were restarted.
     restarted: usize,
 }
 
@@ -78,10 +78,10 @@ impl ChaosPrinter {
         self.line(&format!("chaos on {}: seed {seed}, {faults} faults in {time}{limits}", plan.tree));
     }
 
-    /// The schedule, for those who only want to see it.
+    /// Prints the schedule, for `--dry-run`.
     pub(super) fn planned(&self, planned: &[Planned]) {
         if self.json {
-            // Numbers and texts: nothing in it can fail.
+            // The tally has only numbers and strings, so serialization cannot fail.
             return report::print(&(serde_json::to_string_pretty(&self.tally).unwrap_or_default() + "\n"));
         }
         for Planned { n, at, path, kind, time, .. } in planned {
@@ -159,7 +159,7 @@ impl ChaosPrinter {
         Ok(())
     }
 
-    /// `  0:02.4   3  t/a  SIGKILL to its main process, pid 123`.
+    /// Prints a progress line, such as `  0:02.4   3  t/a  SIGKILL to its main process, pid 123`.
     fn event(&self, at: u64, n: u64, path: &str, text: &str) {
         let head = format!("{:>3}:{:02}.{} {n:>4}  ", at / 60_000, at / 1000 % 60, at % 1000 / 100);
         let mut lines = wrap(&self.style.text(&format!("{path}  {text}")), WIDTH - head.len()).into_iter();

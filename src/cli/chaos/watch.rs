@@ -1,11 +1,13 @@
-//! What must not happen while harm is done, looked for in what the daemon says and in who is really there.
+//! Checks invariants during a chaos test, using the daemon's status and events and the list of live
+//! processes.
 //!
-//! * two generations of one path never are running at the same time, and none starts before the end of the last one is recorded;
-//! * no process is left of a generation that is no more;
-//! * what was down before comes up by nobody but a person.
+//! * Two generations of one path never run at the same time, and none starts before the exit of the previous
+//!   one is recorded.
+//! * A finished generation leaves no processes behind.
+//! * A child that was down at the start comes up only if an operator starts it.
 //!
-//! Status and census are not of the same moment: what looks wrong is *broken* only if it looks so again and again
-//! for [`CONFIRMATION_TIME`].
+//! The status and the process list are not read at the same instant. So a mismatch counts as a violation only
+//! if it persists for [`CONFIRMATION_TIME`].
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -15,27 +17,28 @@ use crate::record::format::is_within;
 use crate::record::kinds::FactKind;
 use crate::runtime::view::{Row, State};
 
-/// What looks wrong for so long is (ms).
+/// How long a mismatch must persist to count as a violation, in milliseconds.
 const CONFIRMATION_TIME: u64 = 1500;
 
-/// The looks so far.
+/// Checks the invariants across successive polls.
 #[derive(Default)]
 pub(super) struct Watch {
     tree: String,
-    /// Number of the last fact that was looked at. Times tell nothing here: the clock may be set meanwhile.
+    /// The sequence number of the last event checked. Timestamps cannot be used, because the clock may be set
+    /// during the run.
     seen: u64,
-    /// Not up at the begin.
+    /// The paths that were down at the start.
     down: BTreeSet<String>,
-    /// Which generation runs, by what was recorded.
+    /// The running generation of each path, according to the events.
     running: HashMap<String, u64>,
-    /// What looks wrong, and since when.
+    /// The unconfirmed mismatches, each with the time it was first seen.
     suspects: BTreeMap<String, u64>,
-    /// What is broken, in the order it was found.
+    /// The violations, in the order they were found.
     pub(super) broken: Vec<String>,
 }
 
 impl Watch {
-    /// Begins with the tree as it is, and after the fact of this number.
+    /// Creates a checker for the tree's current state. It ignores events up to sequence number `seen`.
     pub(super) fn new(tree: &str, rows: &[Row], seen: u64) -> Watch {
         let down = |row: &&Row| matches!(row.state, State::Stopped | State::Parked) || row.held.is_some();
         let down = rows.iter().filter(down).filter(|row| row.state != State::Up);
@@ -49,19 +52,19 @@ impl Watch {
         }
     }
 
-    /// Something is broken.
+    /// Records a violation, unless it is already recorded.
     pub(super) fn breaks(&mut self, what: String) {
         if !self.broken.contains(&what) {
             self.broken.push(what);
         }
     }
 
-    /// Whether this fact has not been looked at.
+    /// Returns whether the event has not been checked yet.
     pub(super) fn is_new(&self, fact: &FactLine) -> bool {
         fact.seq > self.seen
     }
 
-    /// A fact, in the order they were recorded; one that was looked at before tells nothing more.
+    /// Checks an event. Events must be passed in order; one that was already checked is ignored.
     pub(super) fn fact(&mut self, fact: &FactLine) {
         if !self.is_new(fact) {
             return;
@@ -92,7 +95,7 @@ impl Watch {
         }
     }
 
-    /// The tree and the processes as they are, at `now` in ms.
+    /// Checks the current status against the live processes. `now` is in milliseconds.
     pub(super) fn look(&mut self, rows: &[Row], processes: Option<&[Members]>, now: u64) {
         let up_again: Vec<String> = rows
             .iter()
@@ -171,7 +174,7 @@ mod tests {
         Members { path: path.to_owned(), generation, pids: pids.to_vec() }
     }
 
-    /// What is broken after these looks, half a second apart.
+    /// Returns the violations after `looks` polls, half a second apart.
     fn broken(rows: &[Row], processes: &[Members], looks: u64) -> Vec<String> {
         let mut watch = Watch::new("t", rows, 0);
         (0..looks).for_each(|n| watch.look(rows, Some(processes), n * 500));
@@ -221,7 +224,7 @@ mod tests {
 
     #[test]
     fn a_start_before_the_last_end_is_broken() {
-        // The clock was set back meanwhile, and each look brings what the one before has brought.
+        // The clock is set back during the test, and each poll repeats the events of the previous one.
         let fact = |seq: u64, kind: &str, generation| {
             let fact = FactLine::note(100 - seq, 1, "t/a", generation, kind, String::new()).with("pid", 1);
             FactLine { seq, ..fact }

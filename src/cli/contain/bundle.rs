@@ -1,5 +1,5 @@
-//! What an OCI runtime starts: a directory with a `config.json`. It is the runtime's own example, changed where the words
-//! for `podman run` say something else.
+//! Builds the bundle that an OCI runtime starts: a directory with a `config.json`. The file is the runtime's
+//! default spec, adjusted according to options in the syntax of `podman run`.
 
 use std::fs;
 use std::path::PathBuf;
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::plan::container::Engine;
 
-/// What the first process of a container may do if nothing is said: podman's list.
+/// The default capabilities of a container's first process. The list is podman's.
 const CAPABILITIES: &[&str] = &[
     "CAP_CHOWN",
     "CAP_DAC_OVERRIDE",
@@ -24,21 +24,21 @@ const CAPABILITIES: &[&str] = &[
     "CAP_SYS_CHROOT",
 ];
 
-/// Where the runtime writes which process it has started.
+/// The file in the bundle to which the runtime writes the PID of the container's first process.
 const PID: &str = "pid";
 
-/// Where the bundle of a container lies while it is there.
+/// Returns the directory of a container's bundle.
 pub fn directory(name: &str) -> PathBuf {
     let own = std::env::var_os("XDG_RUNTIME_DIR").filter(|_| !nix::unistd::geteuid().is_root());
     own.map_or_else(|| PathBuf::from("/run"), PathBuf::from).join("woodward-containers").join(name)
 }
 
-/// The process that a runtime has started last for this container.
+/// Returns the PID of the first process from the container's most recent start.
 pub fn first_process(name: &str) -> Option<i32> {
     fs::read_to_string(directory(name).join(PID)).ok()?.trim().parse().ok()
 }
 
-/// Writes it, and gives the command that starts it.
+/// Writes the bundle and returns the command that starts it.
 pub fn make(
     engine: Engine,
     name: &str,
@@ -76,14 +76,15 @@ pub fn make(
     Ok(command)
 }
 
-/// The root file system is the kernel's first one, which nothing can take the place of.
+/// Returns whether the root file system is the kernel's initial `rootfs`, on which `pivot_root` does not
+/// work.
 fn is_ramdisk() -> bool {
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     let root = mounts.lines().rfind(|line| line.split(' ').nth(4) == Some("/"));
     root.is_some_and(|line| line.contains(" - rootfs "))
 }
 
-/// Changes an example so that it does what the words say.
+/// Applies `podman run` options to an OCI spec. `variable` looks up environment variables.
 fn configure(
     spec: &mut Value,
     mut words: impl Iterator<Item = String>,
@@ -93,7 +94,7 @@ fn configure(
     spec["process"]["terminal"] = json!(false);
     spec["process"]["noNewPrivileges"] = json!(false);
     spec["root"]["readonly"] = json!(false);
-    // Those of the runtime's own process, as every service has them.
+    // Inherit the resource limits from the runtime's process, which has those of the service.
     remove(&mut spec["process"], "rlimits");
     while let Some(word) = words.next() {
         let (flag, value) = word.split_once('=').unwrap_or((&word, ""));

@@ -57,7 +57,7 @@ const PULL_OPTIONS: &[&str] = &[
     "--tls-verify",
     "--variant",
 ];
-/// How much of the mount point is spelled out in the name of a volume.
+/// The maximum number of characters of the mount point that appear in a volume name.
 const READABLE_LENGTH: usize = 64;
 
 impl Container {
@@ -155,7 +155,7 @@ struct Run {
 struct RunOption {
     name: String,
     value: Option<String>,
-    /// The value was given as the next argument, and is passed on that way.
+    /// Whether the value was given as a separate argument. It is passed on the same way.
     is_separate: bool,
 }
 
@@ -282,7 +282,7 @@ fn normalize(path: &str) -> String {
 fn volume_name(container: &str, path: &str) -> String {
     let readable = path.chars().skip(1).take(READABLE_LENGTH);
     let readable: String = readable.map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
-    // The checksum tells `/a/b` from `/a-b`.
+    // The checksum distinguishes `/a/b` from `/a-b`.
     let checksum = crc32fast::hash(format!("{container}:{path}").as_bytes());
     format!("woodward_{container}_{readable}_{checksum:08x}")
 }

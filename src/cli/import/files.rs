@@ -1,5 +1,5 @@
-//! `woodward import supervisord`, `procfile`, `compose`: the file of another supervisor as a tree file. What an import means
-//! stands in [`crate::import`].
+//! `woodward import supervisord`, `procfile` and `compose`: convert another supervisor's file to a tree file.
+//! The conversion is in [`crate::import`].
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata};
@@ -13,7 +13,7 @@ use crate::import::{self, Asked, Imported, procfile};
 use crate::report::{self, Code, Failure};
 use crate::tree::{self, Files};
 
-/// What all of them are asked.
+/// The options shared by these three commands.
 #[derive(clap::Args)]
 pub struct Common {
     /// Write the tree to this file [default: standard output]
@@ -81,13 +81,13 @@ pub struct Compose {
     common: Common,
 }
 
-/// Does it.
+/// Runs `import supervisord`.
 pub fn supervisord(args: &Supervisord) -> Result<Code, Failure> {
     let asked = asked(&args.file, &args.common);
     finish(&args.file, &args.common, import::supervisord::import(&asked))
 }
 
-/// Does it.
+/// Runs `import procfile`.
 pub fn procfile(args: &Procfile) -> Result<Code, Failure> {
     let foreman =
         procfile::Foreman { formation: args.formation.clone(), port: args.port, env: args.env.clone() };
@@ -95,7 +95,7 @@ pub fn procfile(args: &Procfile) -> Result<Code, Failure> {
     finish(&args.file, &args.common, procfile::import(&asked, &foreman))
 }
 
-/// Does it.
+/// Runs `import compose`.
 pub fn compose(args: &Compose) -> Result<Code, Failure> {
     let asked = asked(&args.file, &args.common);
     let path = asked.environment.get("PATH").cloned().unwrap_or_default();
@@ -131,7 +131,7 @@ fn finish(file: &Path, common: &Common, imported: Result<Imported, Vec<String>>)
         report::say(format_args!("note: {note}"));
     }
     for left in &imported.left {
-        report::say(format_args!("left: {left}"));
+        report::say(format_args!("not imported: {left}"));
     }
     report::say(match imported.left.len() {
         0 => "everything was imported".to_owned(),
@@ -141,12 +141,12 @@ fn finish(file: &Path, common: &Common, imported: Result<Imported, Vec<String>>)
     Ok(if imported.left.is_empty() { Code::Done } else { Code::Failed })
 }
 
-/// A tree with an error is not written.
+/// Checks the converted tree, so that an invalid one is never written.
 fn check(file: &Path, output: Option<&Path>, imported: &Imported) -> Result<(), Failure> {
     let place = output.unwrap_or(Path::new("tree.toml"));
     let disk = Files::default();
     for file in &imported.reads {
-        // One that is not there is for the tree to say.
+        // A missing file is reported when the tree is loaded.
         let _ = disk.read(file);
     }
     let mut seen = Files::of(place, &imported.text).seen();
@@ -164,22 +164,24 @@ fn check(file: &Path, output: Option<&Path>, imported: &Imported) -> Result<(), 
     Err(Failure::new(Code::Config, message))
 }
 
-/// What somebody has changed since an earlier import is not lost by another one.
+/// Writes the tree. Without `force`, refuses to overwrite different content, which may be manual edits since
+/// an earlier import.
 fn write(output: &Path, text: &str, force: bool) -> Result<(), Failure> {
     let cannot = |why: &dyn std::fmt::Display| format!("cannot write {}: {why}", output.display());
-    // A pipe or a device says nothing that could be lost; whoever reads from it waits.
+    // A pipe or a device has no content to lose, and reading from it could block.
     let old =
         fs::metadata(output).is_ok_and(|there| there.is_file()).then(|| fs::read(output).ok()).flatten();
     if old.is_some_and(|old| old != text.as_bytes()) && !force {
         return Err(Failure::new(Code::Failed, cannot(&"it already exists with different content"))
             .hint("choose another --output, or use --force"));
     }
-    // Passwords in it are no business of everybody.
+    // The environment may contain passwords, so the file must not be world-readable.
     let mode = if text.contains("environment = {") { 0o640 } else { 0o644 };
     put(output, text, mode).map_err(|error| Failure::new(Code::Failed, cannot(&tree::plain(&error))))
 }
 
-/// Whole or not at all: a full disk costs nobody the tree that is there. That one's owner, mode and links stay.
+/// Writes a file atomically, so that a full disk does not destroy the existing tree. An existing file keeps
+/// its owner and mode, and symbolic links to it stay valid.
 pub fn put(output: &Path, text: &str, mode: u32) -> io::Result<()> {
     let open = |path: &Path| File::options().write(true).create(true).truncate(true).mode(mode).open(path);
     let file = fs::canonicalize(output).unwrap_or_else(|_| output.to_owned());
@@ -188,7 +190,7 @@ pub fn put(output: &Path, text: &str, mode: u32) -> io::Result<()> {
     let mut out = match there.as_ref().is_none_or(Metadata::is_file).then(|| open(&new)) {
         Some(Ok(out)) => out,
         Some(Err(error)) if error.kind() != io::ErrorKind::PermissionDenied => return Err(error),
-        // A pipe or a device, or a file in a directory of somebody else.
+        // Write in place to a pipe, a device, or a file in a directory that this user cannot write to.
         _ => return open(&file)?.write_all(text.as_bytes()),
     };
     let written = out.write_all(text.as_bytes()).and_then(|()| {
@@ -202,9 +204,9 @@ pub fn put(output: &Path, text: &str, mode: u32) -> io::Result<()> {
     written
 }
 
-/// Gives a new file the owner and the mode of the one in whose place it goes.
+/// Gives a new file the owner and mode of the file that it replaces.
 pub(super) fn take_after(new: &File, there: &Metadata) -> io::Result<()> {
-    // Only root may give it away; to whom it belongs already nothing is given.
+    // Only root may change the owner, so an error is ignored.
     let _ = fchown(new, Some(there.uid()), Some(there.gid()));
     new.set_permissions(there.permissions())
 }
@@ -222,7 +224,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory can be made");
         let pipe = directory.path().join("pipe");
         nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).expect("a pipe can be made");
-        // With both ends open here, nobody waits for another one, and a reader would wait for ever.
+        // Opening both ends keeps `open` from blocking. An attempt to read the pipe would block forever.
         let mut ours = File::options().read(true).write(true).open(&pipe).expect("it can be opened");
         write(&pipe, "a tree", false).unwrap_or_else(|_| panic!("it goes into the pipe"));
         let mut text = [0; 6];
@@ -241,7 +243,7 @@ mod tests {
         assert!(link.is_symlink());
         let mode = fs::metadata(&file).expect("there").permissions().mode();
         assert_eq!((fs::read_to_string(&file).expect("readable").as_str(), mode & 0o777), ("new", 0o600));
-        // In place of a disk that is full: nothing can be written beside it.
+        // Simulate a full disk by making the temporary file impossible to create.
         fs::create_dir(directory.path().join(".site.toml.new")).expect("a directory can be made");
         assert!(put(&file, "newer", 0o644).is_err());
         assert_eq!(fs::read_to_string(&file).expect("readable"), "new");

@@ -19,7 +19,8 @@ const STAMP: usize = 30;
 /// A file server's clock, which sets modification times, may be behind by this many milliseconds.
 const CLOCK_SKEW: u64 = 60_000;
 
-/// This many more lines are read from the end of a file, because the newest ones are skipped in favour of the daemon's memory.
+/// The number of extra lines read from the end of a file. They are needed because the newest lines are
+/// skipped and taken from the daemon's memory.
 const TAIL_MARGIN: usize = 50_000;
 
 /// Reads the matching lines of a log file and its rotated files, oldest first.
@@ -128,7 +129,7 @@ impl FileCursor {
         }
     }
 
-    /// Returns whether the first and the last line of the block are on the same side outside the range.
+    /// Returns whether the whole block is before or after the time range, judging by its first and last line.
     fn is_block_outside(&mut self, filter: &Filter) -> bool {
         let lines = self.block.lines();
         if !self.has_time || !filter.has_range() || lines.is_empty() {

@@ -61,7 +61,7 @@ impl Filter {
                     .hint("put a backslash before a special character to match it literally")
             })
         });
-        // An explicit --since counts as a range even if it lies before 1970.
+        // An explicit `--since` counts as a range even if it is before 1970.
         Ok(Filter { since: since.max(options.since.is_some().into()), until, grep: grep.transpose()? })
     }
 

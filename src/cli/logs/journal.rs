@@ -57,8 +57,8 @@ pub struct JournalCursor {
     output: BufReader<Program>,
     /// For each stream, the line number and time from which lines are taken from the daemon's memory instead.
     in_memory: HashMap<StreamKey, (u64, u64)>,
-    /// The matching lines from memory. The journal's times are later than theirs, so merging by time would put them before
-    /// older lines. Each is released when the journal reaches it instead.
+    /// The matching lines from memory. journald's timestamps are later than the daemon's, so merging by time
+    /// would put these lines before older ones. Instead, each is released when the journal reaches it.
     held: HashMap<StreamKey, VecDeque<Line>>,
     released: VecDeque<Line>,
     is_finished: bool,

@@ -13,7 +13,7 @@ use crate::runtime::view::Row;
 /// A daemon and the full paths that are selected in it. No paths means everything.
 pub type Query<'c> = (&'c Endpoint, Vec<String>);
 
-/// What the command line selects.
+/// The services that the command line selects, and where their data is.
 pub enum Selected<'c> {
     /// Services of running daemons.
     Running(&'c Client, Vec<Query<'c>>),
@@ -28,17 +28,17 @@ pub enum Selected<'c> {
     },
 }
 
-/// The arguments that say which services are meant and where to look for them.
+/// The arguments that select services and the daemons or histories to look in.
 pub struct Scope<'a> {
     /// Paths and patterns.
     pub paths: &'a [String],
-    /// `--state`.
+    /// The value of `--state`.
     pub state: Option<&'a Path>,
-    /// `--socket`.
+    /// The `--socket` option.
     pub target: &'a Target,
-    /// Following needs a running daemon.
+    /// Whether `--follow` was given, which requires a running daemon.
     pub follow: bool,
-    /// The consequence that a warning names if a daemon does not respond.
+    /// Ends the warning about a daemon that does not respond.
     pub missing: &'a str,
 }
 

@@ -29,10 +29,9 @@ const WRITE_DELAY: u64 = 1000;
 /// The path of a service and the name of one of its output streams.
 pub type StreamKey = (String, Option<String>);
 
-/// A line that was found.
+/// A line that a search found, with its sort key.
 #[derive(Clone)]
 pub struct Entry {
-    /// The line.
     pub line: Line,
     /// The time by which it is merged: its own, or the earliest possible one if that is unknown.
     pub order: u64,
@@ -85,7 +84,7 @@ impl Stream<'_> {
     }
 }
 
-/// What the history says about output that a service may have written earlier.
+/// Evidence from the history that a service may have written output earlier.
 #[derive(Default)]
 struct Past {
     /// The first start of each service.
