@@ -1,7 +1,8 @@
-//! One end of the channel: messages with their descriptors in, reports out of the table.
+//! The keeper's end of the channel: receives messages with their descriptors, and composes reports.
 //!
-//! What has to be told is read from the table when there is room to send it, and counts as told when it has
-//! been sent. A new daemon first hears everything: hello, the held descriptors, all entries with their names, end.
+//! Reports are built from the table when the socket can take them, and count as delivered once they are sent.
+//! A new daemon first receives a snapshot: a hello, the held descriptors, the lease, all entries with their
+//! names, and an end marker.
 
 use std::collections::VecDeque;
 use std::os::fd::{FromRawFd, OwnedFd, RawFd};
@@ -11,21 +12,25 @@ use crate::lease::Lease;
 use crate::table::Table;
 use crate::wire::{DESCRIPTORS, Message, Report};
 
-/// Both sides of the channel, as far as the keeper is concerned.
+/// The keeper's connection to the current daemon.
 pub(crate) struct Channel {
     pub fd: OwnedFd,
     pub phase: Phase,
-    /// Waiting for room.
+    /// The socket buffer is full, or the peer is gone, so nothing is sent for now.
     pub blocked: bool,
+    /// The slot and generation of each refused request that has not been reported yet.
     pub refused: VecDeque<(u32, u64)>,
+    /// A ping is waiting to be sent.
     pub ping: bool,
-    /// Pings without an answer.
+    /// The number of pings that the daemon has not answered yet.
     pub unanswered: u32,
+    /// The daemon must be notified that the reader of the log pipes has changed.
     pub logs: bool,
+    /// The number of reaped orphans that was last reported.
     pub orphans: u64,
 }
 
-/// How much of the snapshot has been sent.
+/// The part of the snapshot to send next. `Live` means that the snapshot is complete.
 #[derive(Clone, Copy)]
 pub(crate) enum Phase {
     Hello,
@@ -35,7 +40,7 @@ pub(crate) enum Phase {
     Live,
 }
 
-/// What a message consists of, to be taken note of when it has been sent.
+/// The contents of a composed message, so that they can be marked as delivered once it is sent.
 #[derive(Clone, Copy)]
 pub(crate) struct Composed {
     pub phase: Phase,
@@ -48,7 +53,7 @@ pub(crate) struct Composed {
     pub ping: bool,
 }
 
-/// What there is to be told.
+/// The keeper state from which reports are built.
 pub(crate) struct PendingReports<'a> {
     pub table: &'a Table,
     pub held: &'a HeldDescriptors,
@@ -58,6 +63,7 @@ pub(crate) struct PendingReports<'a> {
 }
 
 impl Channel {
+    /// Fills `message` with as many pending reports as fit, and returns what it contains.
     pub fn compose(&self, message: &mut Message, state: &PendingReports) -> Composed {
         let &PendingReports { table, held, lease, signals, orphans } = state;
         let mut composed = Composed {
@@ -70,7 +76,8 @@ impl Channel {
             lease: false,
             ping: false,
         };
-        // A phase that has nothing to say would never be over.
+        // Skip a phase that has nothing to report. Its message would be empty and never sent, so the phase
+        // would never end.
         let behind_bank = if lease.standing().is_some() { Phase::Lease(0) } else { Phase::Entries(0) };
         match self.phase {
             Phase::Hello => {
@@ -118,7 +125,7 @@ impl Channel {
                 }
             }
             Phase::Live => {
-                // First: that the right to run has ended comes before the ends of those who were killed for it.
+                // Report an expired lease before the exits of the processes that were killed because of it.
                 if lease.changed
                     && let Some(standing) = lease.standing()
                 {
@@ -154,7 +161,7 @@ impl Channel {
                         message.report(&Report::Orphans { count: orphans });
                         composed.orphans = orphans;
                     }
-                    // The answer says that it has read of the signals.
+                    // The answer to this ping confirms that the daemon has read the signal reports.
                     if self.ping || composed.signals != 0 {
                         message.report(&Report::Ping);
                         composed.ping = true;
@@ -177,9 +184,9 @@ impl Channel {
     }
 }
 
-// ---- descriptors in messages, statuses ------------------------------------------------------------------------------
+// ---- sending and receiving messages with descriptors ----
 
-/// The other side has closed the channel, or its message did not fit.
+/// The peer has closed the channel, or its message did not fit into the buffer.
 pub(crate) struct Closed;
 
 #[repr(C, align(8))]
@@ -188,16 +195,16 @@ struct Control([u8; 64 + 4 * DESCRIPTORS]);
 pub(crate) struct Received {
     pub length: usize,
     pub descriptors: Vec<OwnedFd>,
-    /// There were more.
+    /// Some of the message's descriptors could not be received (`MSG_CTRUNC`).
     pub lost: bool,
 }
 
-/// One message with its descriptors; `None`: there is none now.
+/// Receives one message with its descriptors, or returns `None` if no message is waiting.
 pub(crate) fn receive(fd: RawFd, buffer: &mut [u8]) -> Result<Option<Received>, Closed> {
     let mut control = Control([0; 64 + 4 * DESCRIPTORS]);
     let mut piece = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() };
-    // SAFETY: all zeros is a valid value; everything it points to lives long enough; descriptors are new and
-    // taken once.
+    // SAFETY: a zeroed `msghdr` is valid, and its buffers outlive the call. Each received descriptor is new
+    // and gets exactly one owner.
     unsafe {
         let mut head: libc::msghdr = std::mem::zeroed();
         head.msg_iov = &mut piece;
@@ -209,7 +216,8 @@ pub(crate) fn receive(fd: RawFd, buffer: &mut [u8]) -> Result<Option<Received>, 
             let error = std::io::Error::last_os_error();
             return match error.kind() {
                 std::io::ErrorKind::WouldBlock | std::io::ErrorKind::Interrupted => Ok(None),
-                // It ended without having read all; said once, before what it had written itself.
+                // The peer exited with messages unread. Linux reports this once, ahead of the messages that
+                // the peer had sent, so try again.
                 std::io::ErrorKind::ConnectionReset => receive(fd, buffer),
                 _ => Err(Closed),
             };
@@ -235,12 +243,12 @@ pub(crate) fn receive(fd: RawFd, buffer: &mut [u8]) -> Result<Option<Received>, 
     }
 }
 
-/// Sends a message with at most [`DESCRIPTORS`] descriptors; `Err`: errno.
+/// Sends a message with at most [`DESCRIPTORS`] descriptors. The error is an errno.
 pub(crate) fn send(fd: RawFd, message: &[u8], descriptors: &[RawFd]) -> Result<(), i32> {
     send_to(fd, None, message, descriptors)
 }
 
-/// The same to an address.
+/// Like [`send`], but with an optional destination address.
 pub(crate) fn send_to(
     fd: RawFd,
     to: Option<(*const libc::sockaddr_un, libc::socklen_t)>,
@@ -249,7 +257,7 @@ pub(crate) fn send_to(
 ) -> Result<(), i32> {
     let mut control = Control([0; 64 + 4 * DESCRIPTORS]);
     let mut piece = libc::iovec { iov_base: message.as_ptr().cast_mut().cast(), iov_len: message.len() };
-    // SAFETY: all zeros is a valid value; everything it points to lives long enough and is only read.
+    // SAFETY: a zeroed `msghdr` is valid. Its buffers outlive the call and are only read.
     let n = unsafe {
         let mut head: libc::msghdr = std::mem::zeroed();
         head.msg_iov = &mut piece;

@@ -1,6 +1,8 @@
-//! Between clone and exec. The child shares the keeper's memory, and until its second step its descriptors
-//! too, while the keeper runs on: it makes raw system calls, reads its [`Job`] and writes the outcome into
-//! it, and does nothing else. No libc, no allocation, nothing that can panic.
+//! The code that runs in a new child between clone and exec.
+//!
+//! The keeper keeps running while the child shares its memory and, until the child unshares it, its
+//! descriptor table. So the child only makes raw system calls, reads its [`Job`] and writes the outcome into
+//! it. It must not use libc, allocate or panic.
 
 use std::ffi::c_char;
 use std::os::fd::RawFd;
@@ -11,12 +13,13 @@ use crate::start::Inherited;
 use crate::sys::raw;
 use crate::wire::EXTRAS;
 
-/// What one child has to do; all pointers lead into its slot.
+/// The instructions for one child. All pointers point into the child's starter slot.
 #[repr(C)]
 pub(crate) struct Job {
-    /// Not 0 as long as the child uses the keeper's memory: the kernel clears it (`CLONE_CHILD_CLEARTID`).
+    /// Nonzero while the child uses the keeper's memory. The kernel clears it (`CLONE_CHILD_CLEARTID`).
     pub alive: AtomicI32,
-    /// 0, or the [`Step`] that failed in the upper half, its errno in the lower; until the child runs, what holds if it never does.
+    /// Zero on success. Otherwise the failed [`Step`] in the upper half and its errno in the lower half. The
+    /// initial value is the outcome to report if the child never runs.
     pub outcome: AtomicU64,
     pub head: Head,
     pub program: *const c_char,
@@ -25,69 +28,71 @@ pub(crate) struct Job {
     pub envp: *const *const c_char,
     pub limits: *const Limit,
     pub groups: *const u32,
-    /// Sources of descriptors 0, 1 and 2; negative: the keeper's own stays.
+    /// The descriptors to use as stdin, stdout and stderr. A negative value keeps the keeper's own.
     pub standard: [RawFd; 3],
-    /// Number in the child, source.
+    /// Additional descriptors, as pairs of the number in the child and the source descriptor.
     pub extras: [(RawFd, RawFd); EXTRAS],
     pub extra_count: usize,
-    /// From here on no descriptor is the child's.
+    /// The child does not inherit any descriptor with this number or a higher one.
     pub window_end: RawFd,
-    /// Directory to enter, if the clone could not do it; else negative.
+    /// The cgroup directory to enter if the clone call could not place the child there, or else a negative
+    /// value.
     pub cgroup: RawFd,
-    /// Where the child writes its process id, [`PID_DIGITS`] and a zero byte at most; null: nowhere.
+    /// Where the child writes its PID, as at most [`PID_DIGITS`] digits and a NUL byte. Null if the PID is
+    /// not needed.
     pub own_pid: *mut u8,
-    /// Whose child it is.
+    /// The PID of the keeper, which is the child's parent.
     pub keeper: u32,
     pub inherited: Inherited,
 }
 
-/// Digits of the highest process id.
+/// The maximum number of decimal digits in a PID.
 pub(crate) const PID_DIGITS: usize = 10;
 
 const SIG_SETMASK: usize = libc::SIG_SETMASK as usize;
 const CLOSE_RANGE_UNSHARE: usize = 2;
 const CLOSE_RANGE_CLOEXEC: usize = 4;
 
-/// Where the child begins.
+/// The entry point of the child.
 ///
 /// # Safety
-/// `job` is the address of a [`Job`] that stays untouched until `alive` is 0.
+/// `job` must be the address of a [`Job`] that the keeper does not modify until `alive` is 0.
 pub(crate) unsafe extern "C" fn begin(job: usize) -> ! {
-    // SAFETY: the caller's promise.
+    // SAFETY: guaranteed by the caller.
     let job = unsafe { &*(job as *const Job) };
     job.outcome.store(0, Ordering::Release);
-    // SAFETY: every pointer of the job leads into its slot; see `run`.
+    // SAFETY: every pointer in the job points into its slot, as `set_up_and_exec` requires.
     let (step, errno) = unsafe { run(job) };
     job.outcome.store(failed(step, errno as i32), Ordering::Release);
     loop {
-        // SAFETY: ends this process only.
+        // SAFETY: this exits only the child.
         unsafe { raw(libc::SYS_exit_group, [127, 0, 0, 0, 0]) };
     }
 }
 
-/// As [`Job::outcome`] has it.
+/// Encodes a failure in the format of [`Job::outcome`].
 #[inline(always)]
 pub(crate) fn failed(step: Step, errno: i32) -> u64 {
     (step as u64) << 32 | errno as u32 as u64
 }
 
-/// Five arguments, zeros behind those given.
+/// Pads system call arguments with zeros to a length of five.
 #[inline(always)]
 fn padded<const N: usize>(given: [usize; N]) -> [usize; 5] {
     let mut args = [0; 5];
     let mut i = 0;
     while i < N && i < 5 {
-        // SAFETY: within both arrays.
+        // SAFETY: `i` is within both arrays.
         unsafe { *args.as_mut_ptr().add(i) = *given.as_ptr().add(i) };
         i += 1;
     }
     args
 }
 
-/// All steps in their order; returns what failed.
+/// Runs every setup step and executes the program. Returns only on failure, with the step and its errno.
 ///
 /// # Safety
-/// As [`begin`].
+/// The same as for [`child_main`].
 unsafe fn run(job: &Job) -> (Step, isize) {
     macro_rules! step {
         ($step:expr, $number:expr $(, $arg:expr)*) => {{
@@ -100,7 +105,8 @@ unsafe fn run(job: &Job) -> (Step, isize) {
         }};
     }
     let head = &job.head;
-    // SAFETY: pointers are those of the job; descriptors are this child's own copies once they are unshared.
+    // SAFETY: all pointers come from the job. Once the table is unshared, the descriptors are the child's own
+    // copies.
     unsafe {
         if job.cgroup >= 0 {
             let file = c"cgroup.procs".as_ptr();
@@ -114,8 +120,8 @@ unsafe fn run(job: &Job) -> (Step, isize) {
         }
         step!(Step::Session, libc::SYS_setsid);
 
-        // Until here the table of descriptors is the keeper's: nothing may be opened, closed or moved before
-        // this.
+        // The child still shares the keeper's descriptor table, so it must not change any of the keeper's
+        // descriptors before this call.
         let unshared = raw(
             libc::SYS_close_range,
             [job.window_end as usize, u32::MAX as usize, CLOSE_RANGE_UNSHARE, 0, 0],
@@ -132,7 +138,8 @@ unsafe fn run(job: &Job) -> (Step, isize) {
             }
             i += 1;
         }
-        // Sources lie low, where the targets are: first all out of the way, then each to its place.
+        // Sources and targets both have low numbers and may overlap. So first copy all sources above the
+        // targets, then copy each to its target.
         let mut moved = [0isize; EXTRAS];
         let mut above = 3;
         i = 0;
@@ -155,7 +162,7 @@ unsafe fn run(job: &Job) -> (Step, isize) {
             i += 1;
         }
 
-        // Refused if somebody has lowered the keeper's own meanwhile: then the child has those.
+        // This fails if the keeper's own limit has been lowered since. The child then keeps the lower limit.
         let files = job.inherited.files.as_ptr() as usize;
         raw(libc::SYS_prlimit64, [0, libc::RLIMIT_NOFILE as usize, files, 0, 0]);
         i = 0;
@@ -176,7 +183,8 @@ unsafe fn run(job: &Job) -> (Step, isize) {
             step!(Step::User, libc::SYS_setresuid, head.uid, head.uid, head.uid);
         }
         if head.flags & BOUND != 0 {
-            // Behind the change of the user, which would take it back. The kernel tells of no death before it.
+            // This must follow the change of user, which would clear the setting. The signal is not sent if
+            // the keeper has already died, so check the parent as well.
             step!(Step::Lease, libc::SYS_prctl, libc::PR_SET_PDEATHSIG, libc::SIGKILL, 0, 0, 0);
             if raw(libc::SYS_getppid, [0; 5]) != job.keeper as isize {
                 return (Step::Lease, libc::ESRCH as isize);
@@ -203,7 +211,7 @@ unsafe fn run(job: &Job) -> (Step, isize) {
 
         raw(libc::SYS_prctl, [libc::PR_SET_TIMERSLACK as usize, job.inherited.slack, 0, 0, 0]);
 
-        // Handlers were cleared by the clone; what was ignored is not.
+        // The clone has reset the signal handlers, but ignored signals are still ignored.
         let default = [0usize; 4];
         i = 1;
         while i <= 64 {

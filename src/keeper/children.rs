@@ -1,4 +1,4 @@
-//! Starts and ends of children, from order to report.
+//! Starts and reaps child processes, from the daemon's request to the state change that is reported.
 
 use std::fs::File;
 use std::io::Write;
@@ -14,13 +14,15 @@ use crate::sys;
 use crate::table::{Entry, Image, State};
 use crate::wire::Status;
 
-/// Waiting for any child costs a walk over all of them; an orphan can wait that long.
+/// The delay between SIGCHLD and the scan for orphans. Waiting for any child makes the kernel walk over all
+/// children, and reaping an orphan is not urgent.
 pub(crate) const ORPHANS: u64 = SECOND / 20;
 
-/// So many ends of its own table the search for orphans takes along: one may have no descriptor that tells of it.
+/// The most table entries that one scan for orphans also reaps. The scan must handle some, because epoll may
+/// not be watching an entry's pidfd.
 const MISSED: usize = 8;
 
-/// A start in the queue.
+/// A start that is waiting for a free starter slot.
 pub(crate) struct Waiting {
     pub slot: u32,
     pub generation: u64,
@@ -66,7 +68,7 @@ impl Keeper {
             Ok(child) => {
                 let data = ENTRY_EVENT | (waiting.generation & 0x0fff_ffff) << 32 | u64::from(slot);
                 if self.epoll.add(child.pidfd.as_raw_fd(), libc::EPOLLIN, data).is_err() {
-                    // Its end comes to light with the orphans.
+                    // epoll will not report this exit, so the scan for orphans reaps the child.
                     sys::kill(child.pid, libc::SIGKILL, false);
                 }
                 self.owners[child.slot] = Owner::Entry(slot);
@@ -85,13 +87,13 @@ impl Keeper {
         }
     }
 
-    /// Takes a start out of the queue.
+    /// Removes a start from the queue and marks it as failed with `ECANCELED`.
     pub fn cancel(&mut self, slot: u32) {
         self.waiting.retain(|w| w.slot != slot);
         self.table.set(slot, State::Failed(Failure { step: Step::Prepare, errno: libc::ECANCELED }));
     }
 
-    /// Looks at all starts under way.
+    /// Checks every start in progress and handles those that have finished.
     pub fn outcomes(&mut self, now: u64) {
         for slot in 0..self.owners.len() {
             match self.owners[slot] {
@@ -104,7 +106,8 @@ impl Keeper {
                 Owner::Entry(entry) => match self.outcome(slot) {
                     Some(Ok(())) => self.executed(entry),
                     Some(Err(failure)) => {
-                        // It has ended or is about to: reaped as any other, but reported as this.
+                        // The child has exited or is about to. Reap it, but report the failed start instead
+                        // of its exit status.
                         if let Some(e) = self.table.get(entry) {
                             wait_for(e.pid);
                         }
@@ -129,12 +132,13 @@ impl Keeper {
             && let Ok(mut file) =
                 File::options().write(true).open(format!("/proc/{}/oom_score_adj", entry.pid))
         {
-            // Not before the exec: a process that shares the keeper's memory would set it for the keeper too.
+            // This must wait until after the exec. While the child shares the keeper's memory, the value
+            // would apply to the keeper too.
             let _ = write!(file, "{adjust}");
         }
     }
 
-    /// A child of the table may have ended. False: not yet.
+    /// Reaps the process in this slot if it has exited. Returns false if it has not.
     pub fn reap(&mut self, slot: u32) -> bool {
         let Some(entry) = self.table.get(slot) else { return false };
         let (state, pid) = (entry.state(), entry.pid);
@@ -169,12 +173,15 @@ impl Keeper {
         }
     }
 
-    /// Reaps who has ended and is in no entry. Each look costs the kernel a walk along all children, so those of the table, who
-    /// are found by their descriptors, are waited for, but for [`MISSED`].
+    /// Reaps exited children that are not in the table.
+    ///
+    /// Each `waitid` call makes the kernel walk over all children. Children in the table are normally reaped
+    /// through their pidfds, so the scan handles at most [`MAX_ENTRIES_PER_SCAN`] of them and then tries
+    /// again later.
     pub fn reap_orphans(&mut self, now: u64) {
         let mut known_ones = 0;
         loop {
-            // SAFETY: all zeros is a valid value; WNOWAIT takes nothing away.
+            // SAFETY: a zeroed `siginfo_t` is valid, and `WNOWAIT` does not reap the child.
             let pid = unsafe {
                 let mut info: libc::siginfo_t = std::mem::zeroed();
                 let how = libc::WEXITED | libc::WNOHANG | libc::WNOWAIT;
@@ -203,13 +210,14 @@ impl Keeper {
     }
 }
 
-/// How the process of this descriptor ended; `None`: it has not.
+/// Reaps the process of this pidfd and returns its exit status, or `None` if it is still running.
 pub(crate) fn wait(pidfd: RawFd, pid: i32) -> Option<Status> {
-    // SAFETY: all zeros is a valid value; writes to `info`.
+    // SAFETY: a zeroed `siginfo_t` is valid, and the call writes only to `info`.
     unsafe {
         let mut info: libc::siginfo_t = std::mem::zeroed();
         if libc::waitid(libc::P_PIDFD, pidfd as libc::id_t, &mut info, libc::WEXITED | libc::WNOHANG) != 0 {
-            // No child of ours: a former keeper's, or somebody else in this program waits for any child.
+            // The process is not our child. Either a previous keeper started it, or other code in this
+            // program has reaped it.
             return foreign::wait(pidfd, pid);
         }
         match (info.si_pid(), info.si_code) {
@@ -220,9 +228,9 @@ pub(crate) fn wait(pidfd: RawFd, pid: i32) -> Option<Status> {
     }
 }
 
-/// Reaps a child that is known to end at once.
+/// Waits for a child and reaps it. Use this only for a child that is about to exit.
 pub(crate) fn wait_for(pid: i32) {
-    // SAFETY: all zeros is a valid value.
+    // SAFETY: a zeroed `siginfo_t` is valid.
     unsafe {
         let mut info: libc::siginfo_t = std::mem::zeroed();
         libc::waitid(libc::P_PID, pid as libc::id_t, &mut info, libc::WEXITED);

@@ -1,16 +1,19 @@
-//! The daemon's life, as its parent sees it.
+//! Starts, monitors and restarts the daemon, and handles shutdown.
 //!
 //! ```text
-//! alive ──ended without Exit──► resting (0, 10, 100 ms, then 1 s) ──► alive …
-//!   └─asked something, silent: 1 s ► log pipes are drained for it, 5 s ► SIGABRT, 6 s ► SIGKILL
+//! alive ──exits without an Exit request──► backoff (0, 10, 100 ms, then 1 s) ──► alive …
+//!   └─ping unanswered: 1 s ► the keeper drains the log pipes, 5 s ► SIGABRT, 6 s ► SIGKILL
 //! ```
 //!
-//! Seconds of silence are counted in wake-ups of the keeper and not read from the clock: when the whole
-//! machine was suspended, nobody is to blame.
+//! Seconds of silence are counted in timer wake-ups instead of being read from the clock, so that suspending
+//! the whole machine does not look like a hung daemon.
 //!
-//! A request to stop (SIGTERM, SIGINT) is the daemon's to carry out. When it says nothing for five seconds,
-//! or is dead so long, or ends again and again, the keeper does it: SIGTERM to all, those started last first, ten seconds, then
-//! SIGKILL, and exit code 75. What they have left behind goes with them.
+//! A stop signal (SIGTERM, SIGINT) is forwarded to the daemon, which stops the services. If the daemon is
+//! silent or down for five seconds, or keeps crashing, the keeper stops them itself:
+//!
+//! 1. It sends SIGTERM to all services, in reverse start order.
+//! 2. After ten seconds it sends SIGKILL.
+//! 3. It kills the processes that the services left behind, and exits with code 75.
 
 use std::collections::HashSet;
 use std::fs::File;
@@ -28,64 +31,67 @@ use crate::table::State;
 use crate::wire::{MARK, Status};
 use crate::{strays, sweep, sys};
 
-/// Nanoseconds.
+/// One second, in nanoseconds.
 pub(crate) const SECOND: u64 = 1_000_000_000;
-/// Wake-ups without an answer before the keeper reads the log pipes.
+/// The seconds without an answer after which the keeper takes over the log pipes.
 pub(crate) const MAX_MISSED_PONGS: u32 = 1;
-/// ... before the daemon gets SIGABRT.
+/// The seconds without an answer after which the daemon counts as hung and gets SIGABRT. Also the number of
+/// daemon restarts that are allowed during a shutdown.
 pub(crate) const HUNG_AFTER: u32 = 5;
-/// Time between SIGTERM and SIGKILL when the keeper stops the services.
+/// The time between SIGTERM and SIGKILL when the keeper stops the services itself.
 pub(crate) const GRACE: u64 = 10 * SECOND;
 
-/// Milliseconds that the end of woodward waits for those it has killed to be gone.
+/// How long the keeper waits for killed processes to disappear before it exits, in milliseconds.
 const DYING: u32 = 5000;
 
-/// SIGRTMIN+3 as engines and systemd count: an init gets it where images with systemd do.
+/// SIGRTMIN+3, as container runtimes and systemd number it. It is the stop signal for container images that
+/// run systemd.
 const HALT: i32 = 37;
 
-/// Signals that ask for the end of everything, bit n-1 for signal n.
+/// The signals that request a shutdown, as a mask with bit n-1 for signal n.
 pub(crate) const STOPPING: u64 =
     1 << (libc::SIGTERM - 1) | 1 << (libc::SIGINT - 1) | 1 << (libc::SIGPWR - 1) | 1 << (HALT - 1);
 
-/// What is on the other side of the channel.
+/// The state of the process at the other end of the channel.
 pub(crate) enum Life {
-    /// The program that has woodward as a library: the keeper is a process that it has started, or a thread of it.
+    /// The peer is a program that embeds woodward. The keeper is a child process or a thread of that program.
     Program,
-    /// A child.
+    /// The daemon is running as a child of the keeper.
     Alive {
         pid: i32,
         pidfd: OwnedFd,
         since: u64,
-        /// Its slot of the starter until it has executed.
+        /// The daemon's starter slot, until it has executed its program.
         starting: Option<usize>,
     },
-    /// To be started at this time.
+    /// The daemon is down and will be started at `until`.
     Resting { until: u64 },
-    /// Ended for good.
+    /// The daemon has exited and will not be restarted.
     Gone,
 }
 
-/// How far a stop is.
+/// The progress of a shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stop {
-    /// Nobody asked.
+    /// No shutdown has been requested.
     No,
-    /// The daemon has been told; seconds without a word of it, and how often it has ended since.
+    /// The stop signal was forwarded to the daemon. `silent` counts the seconds since its last message, and
+    /// `deaths` how often it has exited since the signal.
     Told { silent: u32, deaths: u32 },
-    /// Everything got SIGTERM from the keeper.
+    /// The keeper has sent SIGTERM to all services, and sends SIGKILL at `until`.
     Terminated { until: u64 },
-    /// Everything got SIGKILL.
+    /// The keeper has sent SIGKILL to all services.
     Killed,
 }
 
-/// Times the daemon's starts.
+/// Computes the delay between restarts of the daemon.
 #[derive(Default)]
 pub(crate) struct Rest {
     failures: u32,
 }
 
 impl Rest {
-    /// When to start again, if it lived from `since` to `now`.
+    /// Returns when to restart a daemon that ran from `since` until `now`.
     pub fn after(&mut self, since: u64, now: u64) -> u64 {
         if now.saturating_sub(since) > 10 * SECOND {
             self.failures = 0;
@@ -97,7 +103,7 @@ impl Rest {
 }
 
 impl Keeper {
-    /// Makes the daemon say something, or the silence is counted.
+    /// Queues a ping, and counts the seconds until the daemon sends any message.
     pub fn ask(&mut self, now: u64) {
         if let Some(channel) = &mut self.daemon.channel {
             channel.ping = true;
@@ -107,12 +113,12 @@ impl Keeper {
         }
     }
 
-    /// When it is to be started again.
+    /// Returns when the daemon is due to be restarted.
     pub fn daemon_due(&self) -> Option<u64> {
         if let Life::Resting { until } = self.daemon.life { Some(until) } else { None }
     }
 
-    /// Starts it, or first the program that replaces the keeper.
+    /// Starts the daemon or, if an upgrade is pending, executes the new keeper binary first.
     pub fn bring_daemon(&mut self, now: u64) {
         if self.finished().is_some() {
             return;
@@ -122,7 +128,7 @@ impl Keeper {
 
     pub fn start_daemon(&mut self, now: u64) {
         if !self.starter.has_room(now) {
-            // Programs on a dead file server may hang in their exec for hours.
+            // Do not block here: programs on an unreachable file server can hang in exec for hours.
             self.daemon.life = Life::Resting { until: now + SECOND / 100 };
             return;
         }
@@ -180,12 +186,12 @@ impl Keeper {
             }
         }
         let Some(status) = wait(pidfd, pid) else { return };
-        // It is reaped: its number may be somebody else's from now on.
+        // The daemon has been reaped, so its PID may be reused and must not be signalled.
         let Life::Alive { pidfd, since, .. } = std::mem::replace(&mut self.daemon.life, Life::Gone) else {
             return;
         };
         self.epoll.remove(pidfd.as_raw_fd());
-        // What it said before it ended still counts.
+        // Carry out the requests that the daemon sent before it exited.
         self.receive(now, usize::MAX);
         if self.daemon.code.is_none() && self.shutdown.stage == Stop::No && !self.is_being_replaced() {
             let how = match status {
@@ -205,7 +211,8 @@ impl Keeper {
             (Some(_), _) if self.init && self.table.living() == 0 => {}
             (Some(_), _) => self.kill_all(now),
             (None, Stop::No) if self.is_being_replaced() => self.daemon.life = Life::Resting { until: now },
-            // One that ends again and again gets nothing done, whatever it says in between.
+            // A daemon that keeps crashing will never finish the shutdown, even if it sends messages in
+            // between.
             (None, Stop::Told { deaths, .. }) if deaths >= HUNG_AFTER => self.terminate(now),
             (None, Stop::Told { silent, deaths }) => {
                 self.shutdown.stage = Stop::Told { silent, deaths: deaths + 1 };
@@ -220,7 +227,8 @@ impl Keeper {
         self.daemon.life = Life::Resting { until: self.daemon.rest.after(since, now) };
     }
 
-    /// One more second without a word.
+    /// Counts another second without a message from the daemon. Takes over the log pipes or kills the daemon
+    /// when a threshold is reached.
     pub fn silent(&mut self, now: u64) {
         let Some((_, seconds)) = &mut self.daemon.silence else { return };
         *seconds += 1;
@@ -240,12 +248,12 @@ impl Keeper {
         }
     }
 
-    // ---- signals and stop -----------------------------------------------------------------------------------------
+    // ---- signals and shutdown ----
 
     pub fn signalled(&mut self, now: u64) {
         let Some(fd) = self.signals.as_ref().map(AsRawFd::as_raw_fd) else { return };
         loop {
-            // SAFETY: all zeros is a valid value; reads into `info`.
+            // SAFETY: a zeroed `signalfd_siginfo` is valid, and the call writes only to `info`.
             let (n, info) = unsafe {
                 let mut info: libc::signalfd_siginfo = std::mem::zeroed();
                 let size = size_of::<libc::signalfd_siginfo>();
@@ -266,7 +274,8 @@ impl Keeper {
                 }
                 continue;
             }
-            // Of a terminal that was resized: no service has it, and httpd would end.
+            // Do not forward a terminal resize. No service is attached to the terminal, and Apache httpd
+            // stops on SIGWINCH.
             if signal == libc::SIGWINCH && info.ssi_code == libc::SI_KERNEL {
                 continue;
             }
@@ -280,7 +289,8 @@ impl Keeper {
         }
     }
 
-    /// One more second since the keeper was asked to stop, or the daemon has said its last word.
+    /// Advances the shutdown. Runs once a second after a stop signal, or after the daemon's `Exit` request
+    /// has timed out.
     pub fn stop_second(&mut self, now: u64) {
         self.shutdown.second = Some(now + SECOND);
         if self.daemon.code.is_some() {
@@ -302,10 +312,11 @@ impl Keeper {
         }
     }
 
-    /// The keeper stops the services itself.
+    /// Stops the services without the daemon: kills the daemon, then sends SIGTERM to the services in reverse
+    /// start order.
     pub fn terminate(&mut self, now: u64) {
         if matches!(self.daemon.life, Life::Alive { .. }) {
-            say("the daemon does not respond: the keeper stops the services");
+            say("the daemon is not responding, so the keeper is stopping the services");
         }
         self.close_door();
         self.shutdown.stage = Stop::Terminated { until: now + GRACE };
@@ -322,7 +333,7 @@ impl Keeper {
         }
     }
 
-    /// Repeated every second until nothing is left.
+    /// Sends SIGKILL to all services. Repeated every second until none is left.
     fn kill_all(&mut self, now: u64) {
         self.shutdown.stage = Stop::Killed;
         self.shutdown.second = Some(now + SECOND);
@@ -336,8 +347,11 @@ impl Keeper {
         }
     }
 
-    /// Everything that was asked to end has, and no daemon has looked for what it leaves behind, or it has left somebody alone
-    /// (`stop.kill = "process"`). An init tells that first. Whoever waits for the end of this process finds nobody any more.
+    /// Kills the processes that the services left behind, so that none is left when the keeper exits.
+    ///
+    /// There can be some if the services were stopped without the daemon, or if the daemon spared them
+    /// (`stop.kill = "process"`). An init skips this step, because it sends them SIGTERM first, after the
+    /// event loop.
     pub fn end_leftovers(&mut self) {
         let alone = self.daemon.code.is_none() && matches!(self.shutdown.stage, Stop::Terminated { .. });
         if self.init {
@@ -351,7 +365,8 @@ impl Keeper {
             }
             Some(file) if self.shutdown.stage == Stop::Killed => emptied(file),
             Some(_) => {}
-            // Orphans do not come to a thread: who is below its process is the program's, or another keeper's.
+            // A keeper thread does not inherit orphans. Other descendants of this process belong to the host
+            // program or to another keeper.
             None if self.daemon.code.is_some() && is_thread => {}
             None if self.daemon.code.is_some() => {
                 let trees: HashSet<&[u8]> = self
@@ -377,7 +392,7 @@ impl Keeper {
     }
 }
 
-/// Returns when nobody is left in the control group of this `cgroup.kill`, or after [`DYING`].
+/// Waits until the cgroup of this `cgroup.kill` file is empty, for at most [`KILL_WAIT_MS`].
 fn emptied(kill: &File) {
     let Ok(file) = std::fs::read_link(format!("/proc/self/fd/{}", kill.as_raw_fd())) else { return };
     let events = file.with_file_name("cgroup.events");

@@ -1,10 +1,12 @@
-//! Log pipes: the keeper empties them into their segments while the daemon is away or hangs, so that no
-//! service is blocked and no line is lost.
+//! Drains the log pipes while the daemon is down or hung, so that services do not block and output is not
+//! lost.
 //!
-//! A segment is a file that begins with a header of [`DATA`] bytes; the end of the file is always the place
-//! to write to. Whose turn it is stands in a page both have mapped, the [`Turn`]: who does not have it leaves
-//! pipes and segments alone. When a segment holds [`SEGMENT`] bytes or takes no more, the keeper throws
-//! bytes away and counts them in the header.
+//! Each pipe has a *segment*: an overflow file that starts with a header of [`DATA`] bytes. Output is always
+//! appended at the end of the file. When a segment holds [`SEGMENT`] bytes or cannot be written, the keeper
+//! discards further output and counts the discarded bytes in the header.
+//!
+//! The keeper and the daemon both map a shared page, the [`Turn`], which records which of them reads the
+//! pipes. The other one must not touch the pipes or the segments.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
@@ -13,36 +15,36 @@ use std::time::Duration;
 
 use crate::sys::{self, Epoll};
 
-/// Bytes of a segment's header.
+/// The size of a segment's header in bytes, which is also the offset of its data.
 pub const DATA: u64 = 64;
-/// Bytes a segment may hold behind its header.
+/// The maximum number of unconsumed bytes in a segment.
 pub const SEGMENT: u64 = 4 << 20;
-/// Time for a new daemon to open its pipes.
+/// How long a new daemon has to reopen its predecessor's pipes, in nanoseconds.
 const HELD: u64 = 10_000_000_000;
-/// Place of the first byte that is not consumed, in the header.
+/// The offset of the header field that holds the position of the first unconsumed byte.
 pub const CONSUMED: u64 = 8;
-/// Place of the number of bytes thrown away by the keeper, in the header.
+/// The offset of the header field that counts the bytes discarded by the keeper.
 pub const DISCARDED: u64 = 16;
 
-/// The page that says who reads the log pipes.
+/// A shared memory page that records whether the keeper or the daemon reads the log pipes.
 #[derive(Debug)]
 pub struct Turn {
     word: *const AtomicU32,
 }
 
-// SAFETY: one atomic word in memory that is never unmapped while this lives.
+// SAFETY: the pointer refers to one atomic word, which stays mapped while this value exists.
 unsafe impl Send for Turn {}
-// SAFETY: as above.
+// SAFETY: the same as for `Send`.
 unsafe impl Sync for Turn {}
 
 const KEEPER: u32 = 0;
 const DAEMON: u32 = 1;
 
 impl Turn {
-    /// Maps the page the keeper sent.
+    /// Maps the page that the keeper sent.
     pub fn map(page: &OwnedFd) -> io::Result<Turn> {
         let protection = libc::PROT_READ | libc::PROT_WRITE;
-        // SAFETY: a new mapping of a page that exists.
+        // SAFETY: this creates a new mapping of an existing page.
         let word = unsafe {
             libc::mmap(std::ptr::null_mut(), 4096, protection, libc::MAP_SHARED, page.as_raw_fd(), 0)
         };
@@ -53,22 +55,22 @@ impl Turn {
         }
     }
 
-    /// Does the daemon read?
+    /// Returns whether the daemon is the one that reads the log pipes.
     pub fn is_daemons(&self) -> bool {
-        // SAFETY: mapped as long as this lives.
+        // SAFETY: the page stays mapped while `self` exists.
         unsafe { (*self.word).load(Ordering::Acquire) == DAEMON }
     }
 
     pub(crate) fn give(&self, to_daemon: bool) {
         let who = if to_daemon { DAEMON } else { KEEPER };
-        // SAFETY: mapped as long as this lives.
+        // SAFETY: the page stays mapped while `self` exists.
         unsafe { (*self.word).store(who, Ordering::Release) }
     }
 }
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        // SAFETY: this mapping, used by nobody else.
+        // SAFETY: `self` owns the mapping, and nothing else uses it.
         unsafe { libc::munmap(self.word.cast_mut().cast(), 4096) };
     }
 }
@@ -76,41 +78,42 @@ impl Drop for Turn {
 struct Log {
     fifo: OwnedFd,
     segment: OwnedFd,
-    /// Told by the daemon that now lives.
+    /// Whether the current daemon has registered this pipe.
     fresh: bool,
 }
 
-/// All log pipes.
+/// All log pipes, indexed by the slot that the daemon chose.
 pub(crate) struct Logs {
     logs: Vec<Option<Log>>,
     epoll: Epoll,
     null: OwnedFd,
     turn: Turn,
     pub page: OwnedFd,
-    /// Pipes of the daemon before, and how long they stay open.
+    /// The previous daemon's pipes that were not registered again, and the time at which they are closed.
     held: Option<(Vec<OwnedFd>, u64)>,
 }
 
 impl Logs {
     pub fn new() -> io::Result<Logs> {
-        // SAFETY: a C string.
+        // SAFETY: the name is a valid C string.
         let page = sys::owned(unsafe { libc::memfd_create(c"turn".as_ptr(), libc::MFD_CLOEXEC) })?;
-        // SAFETY: plain call.
+        // SAFETY: the call takes no pointers.
         sys::check(unsafe { libc::ftruncate(page.as_raw_fd(), 4096) })?;
         let null = sys::open(c"/dev/null", libc::O_WRONLY)?;
         Ok(Logs { logs: Vec::new(), epoll: Epoll::new()?, null, turn: Turn::map(&page)?, page, held: None })
     }
 
-    /// Readable when one of the pipes is.
+    /// Returns a descriptor that is readable when any of the pipes is.
     pub fn fd(&self) -> RawFd {
         self.epoll.fd()
     }
 
+    /// Returns whether the keeper is the one that reads the log pipes.
     pub fn is_ours(&self) -> bool {
         !self.turn.is_daemons()
     }
 
-    /// Pipes and segments with their slots, for the image that follows.
+    /// Returns the slot, pipe and segment of each log, to hand them over in an upgrade.
     pub fn all(&self) -> impl Iterator<Item = (u32, RawFd, RawFd)> {
         let logs = self.logs.iter().enumerate();
         logs.filter_map(|(slot, log)| {
@@ -135,8 +138,10 @@ impl Logs {
         }
     }
 
-    /// The daemon reads from now on. Pipes it has not named (yet) stay open for a while: when a service has ended,
-    /// nobody else may have its last words.
+    /// Hands the log pipes to the daemon.
+    ///
+    /// Pipes that the daemon has not registered yet stay open for a while. If their service has exited,
+    /// closing them would lose its last output.
     pub fn give(&mut self, now: u64) {
         let mut stale = Vec::new();
         for log in self.logs.iter_mut() {
@@ -151,17 +156,17 @@ impl Logs {
         self.turn.give(true);
     }
 
-    /// When pipes that nobody has named are closed.
+    /// Returns when the pipes that the daemon has not registered are due to be closed.
     pub fn held_until(&self) -> Option<u64> {
         self.held.as_ref().map(|(_, until)| *until)
     }
 
-    /// Closes them.
+    /// Closes the pipes that the daemon has not registered.
     pub fn let_go(&mut self) {
         self.held = None;
     }
 
-    /// The daemon is away or hangs.
+    /// Takes the log pipes from a daemon that has died (`dead`) or hangs.
     pub fn take(&mut self, dead: bool) {
         self.turn.give(false);
         for log in self.logs.iter_mut().flatten() {
@@ -169,7 +174,7 @@ impl Logs {
         }
     }
 
-    /// Empties what is readable, a bounded piece of each.
+    /// Moves a bounded amount of output from each readable pipe into its segment.
     pub fn drain(&mut self) {
         let mut events = [libc::epoll_event { events: 0, u64: 0 }; 64];
         let n = self.epoll.wait(&mut events, Some(Duration::ZERO));
@@ -187,7 +192,8 @@ impl Log {
         let end = length(segment).max(DATA);
         let consumed = u64::from_le(read_word(segment, CONSUMED)).clamp(DATA, end);
         let room = (consumed + SEGMENT).saturating_sub(end) as usize;
-        // A full disk, a quota, a broken device: whoever writes must not wait for any of it.
+        // If the segment cannot be written (full disk, quota, broken device), discard the output. The service
+        // must not block.
         if room > 0 && matches!(splice(fifo, segment, Some(end), room), Ok(_) | Err(libc::EAGAIN)) {
             return;
         }
@@ -197,18 +203,18 @@ impl Log {
     }
 }
 
-/// Moves up to `most` bytes without blocking, to this place; `Err`: errno.
+/// Moves up to `max_bytes` without blocking, writing at `offset` if one is given. The error is an errno.
 fn splice(from: RawFd, to: RawFd, place: Option<u64>, most: usize) -> Result<usize, i32> {
     let flags = libc::SPLICE_F_MOVE | libc::SPLICE_F_NONBLOCK;
     let mut place = place.map(|p| p as libc::loff_t);
     let at = place.as_mut().map_or(std::ptr::null_mut(), std::ptr::from_mut);
-    // SAFETY: `at` is null or leads to `place`.
+    // SAFETY: `at` is null or points to a local variable.
     let n = unsafe { libc::splice(from, std::ptr::null_mut(), to, at, most, flags) };
     usize::try_from(n).map_err(|_| io::Error::last_os_error().raw_os_error().unwrap_or(libc::EIO))
 }
 
 fn length(file: RawFd) -> u64 {
-    // SAFETY: all zeros is a valid value; writes to `stat`.
+    // SAFETY: a zeroed `stat` is valid, and the call writes only to it.
     unsafe {
         let mut stat: libc::stat = std::mem::zeroed();
         libc::fstat(file, &mut stat);
@@ -216,7 +222,7 @@ fn length(file: RawFd) -> u64 {
     }
 }
 
-/// A word of a segment's header; 0 if it cannot be read.
+/// Reads the 8-byte header field at offset `at` of a segment. Returns 0 if it cannot be read.
 pub fn read_word(segment: RawFd, at: u64) -> u64 {
     let mut word = [0; 8];
     // SAFETY: writes at most 8 bytes into `word`.
@@ -224,7 +230,7 @@ pub fn read_word(segment: RawFd, at: u64) -> u64 {
     u64::from_ne_bytes(word)
 }
 
-/// Sets a word of a segment's header.
+/// Writes the 8-byte header field at offset `at` of a segment.
 fn write_word(segment: RawFd, at: u64, word: u64) {
     // SAFETY: reads 8 bytes of `word`.
     unsafe { libc::pwrite(segment, word.to_ne_bytes().as_ptr().cast(), 8, at as libc::off_t) };
@@ -236,10 +242,11 @@ mod tests {
 
     #[test]
     fn what_a_segment_does_not_take_is_thrown_away_and_counted() {
-        // SAFETY: a C string; the descriptor is new.
+        // SAFETY: the name is a valid C string, and the descriptor is new.
         let segment = sys::owned(unsafe { libc::memfd_create(c"segment".as_ptr(), libc::MFD_ALLOW_SEALING) })
             .expect("memory");
-        // SAFETY: plain calls. It refuses to grow, with another error than that of a full disk.
+        // Seal the file, so that growing it fails with a different error than on a full disk. SAFETY: the
+        // calls take no pointers.
         unsafe {
             assert_eq!(libc::ftruncate(segment.as_raw_fd(), DATA as libc::off_t), 0);
             assert_eq!(libc::fcntl(segment.as_raw_fd(), libc::F_ADD_SEALS, libc::F_SEAL_GROW), 0);

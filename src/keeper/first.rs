@@ -1,10 +1,13 @@
-//! Before `main`: every signal is blocked, and what the process was given (blocked, ignored) is noted.
+//! Blocks all signals before `main` runs, and records which signals were blocked or ignored at exec.
 //!
-//! PID 1 never gets a signal that it has no handler for: the kernel drops it, unless it is blocked. So the time
-//! between exec and the blocking of signals is the time in which a SIGTERM is lost. [`first_instructions`] puts the
-//! blocking where it is shortest: a static program begins with it, at an ELF entry of its own (`build.rs` names it
-//! to the linker); a dynamic one does it among its constructors, when the loader is through. Verbs that are no init
-//! take it back with [`unblock`].
+//! The kernel drops a signal sent to PID 1 unless the process handles or blocks it. So a SIGTERM that arrives
+//! between exec and the blocking of signals is lost. [`first_instructions`] keeps this window as short as
+//! possible:
+//!
+//! * A static binary blocks signals in its own ELF entry point, which `build.rs` passes to the linker.
+//! * A dynamic binary blocks them in a constructor, after the loader has finished.
+//!
+//! Commands that do not act as an init restore the signal mask with [`unblock`].
 //!
 //! [`first_instructions`]: crate::first_instructions
 
@@ -12,19 +15,22 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use crate::sys;
 
-/// No process can have blocked all 64: SIGKILL and SIGSTOP never are.
+/// Marks the signal mask as not recorded. No real mask has this value, because SIGKILL and SIGSTOP cannot be
+/// blocked.
 const UNKNOWN: u64 = u64::MAX;
 
-/// The signals that were blocked at exec, bit n-1 for signal n. Written by the first instructions.
+/// The signals that were blocked at exec, with bit n-1 for signal n. Written by the entry point or the
+/// constructor.
 #[doc(hidden)]
 pub static BLOCKED: AtomicU64 = AtomicU64::new(UNKNOWN);
-/// Every signal.
+/// A mask of all signals.
 #[doc(hidden)]
 pub static ALL: u64 = u64::MAX;
-/// SIGPIPE was ignored at exec; Rust's own start ignores it always.
+/// Whether SIGPIPE was ignored at exec. Recorded early because Rust's startup code always ignores it.
 static PIPE: AtomicBool = AtomicBool::new(false);
 
-/// To be used once, in `main.rs` of a program that may become PID 1.
+/// Defines the entry point and the constructor that block all signals. Use it once, in the `main.rs` of a
+/// program that may run as PID 1.
 #[macro_export]
 macro_rules! first_instructions {
     () => {
@@ -32,7 +38,7 @@ macro_rules! first_instructions {
         #[unsafe(link_section = ".init_array")]
         static FIRST: extern "C" fn() = $crate::first::note;
 
-        // rdx: what `_start` shall do at exit; the kernel gives 0.
+        // `_start` takes an exit handler in rdx. The kernel passes 0, so restore that value before the jump.
         #[cfg(all(target_arch = "x86_64", target_feature = "crt-static"))]
         ::std::arch::global_asm!(
             ".pushsection .text.woodward_entry,\"ax\",@progbits",
@@ -74,10 +80,11 @@ macro_rules! first_instructions {
     };
 }
 
-/// The constructor: blocks every signal, unless the entry has, and looks at SIGPIPE.
+/// The constructor: blocks all signals, and records the previous mask (unless the entry point already has)
+/// and whether SIGPIPE is ignored.
 pub extern "C" fn note() {
     let mut action = [0usize; 4];
-    // SAFETY: asks only, into `action`.
+    // SAFETY: the call only queries the action and writes it to `action`.
     unsafe {
         sys::raw(libc::SYS_rt_sigaction, [libc::SIGPIPE as usize, 0, action.as_mut_ptr() as usize, 8, 0])
     };
@@ -86,7 +93,8 @@ pub extern "C" fn note() {
     let _ = BLOCKED.compare_exchange(UNKNOWN, blocked, Ordering::Relaxed, Ordering::Relaxed);
 }
 
-/// Gives this process back the signals that it was given: for everything that is no init.
+/// Restores the signal mask that this process had at exec. Every command that does not act as an init calls
+/// this.
 pub fn unblock() {
     match BLOCKED.load(Ordering::Relaxed) {
         UNKNOWN => {}
@@ -96,16 +104,17 @@ pub fn unblock() {
     }
 }
 
-/// As [`unblock`], and SIGPIPE too is what it was: for another program that is executed in this one's place.
+/// Restores the signal mask like [`unblock`], and also the disposition of SIGPIPE. Call this before executing
+/// another program.
 pub fn give_back() {
     unblock();
     if !PIPE.load(Ordering::Relaxed) {
-        // SAFETY: plain call.
+        // SAFETY: restoring the default action installs no handler.
         unsafe { libc::signal(libc::SIGPIPE, libc::SIG_DFL) };
     }
 }
 
-/// Blocks every signal; those that were blocked when this program was executed.
+/// Blocks all signals and returns the mask that this process had at exec.
 pub(crate) fn block() -> u64 {
     let before = set_mask(u64::MAX);
     match BLOCKED.load(Ordering::Relaxed) {
@@ -114,12 +123,13 @@ pub(crate) fn block() -> u64 {
     }
 }
 
-/// The signals that were ignored when this program was executed. To be asked before any is changed.
+/// Returns the mask of the signals that were ignored at exec. Call this before changing any signal's action.
 pub(crate) fn ignored() -> u64 {
     let mut ignored = 0;
     for signal in (1..=64usize).filter(|s| *s != libc::SIGPIPE as usize) {
         let mut action = [0usize; 4];
-        // SAFETY: asks only, into `action`; not through libc, which hides the signals of its threads.
+        // Use the raw call, because libc hides the signals that it reserves for threads. SAFETY: it writes
+        // only to `action`.
         let known =
             unsafe { sys::raw(libc::SYS_rt_sigaction, [signal, 0, action.as_mut_ptr() as usize, 8, 0]) };
         if known == 0 && action[0] == libc::SIG_IGN {
@@ -129,7 +139,7 @@ pub(crate) fn ignored() -> u64 {
     ignored | u64::from(PIPE.load(Ordering::Relaxed)) << (libc::SIGPIPE - 1)
 }
 
-/// Blocks exactly these for this thread, those of libc included; what was blocked before.
+/// Sets this thread's signal mask, including the signals that libc reserves, and returns the previous mask.
 pub(crate) fn set_mask(mask: u64) -> u64 {
     let mut before = 0u64;
     let (how, new, old) = (libc::SIG_SETMASK as usize, &raw const mask as usize, &raw mut before as usize);

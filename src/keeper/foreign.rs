@@ -1,17 +1,18 @@
-//! Processes that are there although this keeper has not started them: those of a keeper that was killed.
+//! Adopts the processes of a previous keeper that was killed.
 //!
 //! ```text
-//! keeper.tab says        found to be                               becomes
-//! alive, pid known       the same process                          running, watched by its pidfd
-//!                        gone, or its number is somebody else's    ended, status unknown
-//! cloning                its generation has such a process         running
-//!                        nothing there                             ended, status unknown
-//! ended, failed                                                    as it was
+//! state in keeper.tab    what is found                             new state
+//! alive, PID known       the same process                          running, watched through a pidfd
+//!                        no process, or the PID was reused         ended, status unknown
+//! cloning                a matching process in that generation     running
+//!                        no such process                           ended, status unknown
+//! ended, failed                                                    unchanged
 //! ```
 //!
-//! They are not our children: their end is told by their pidfd, and who reaps them is somebody else. How they
-//! ended is known all the same where the kernel remembers it for a pidfd (6.15 and later), or while nobody has
-//! reaped them yet; else it is unknown, and said so. Nothing is signalled by number.
+//! Adopted processes are not children of this keeper. Their pidfd signals their exit, and another process
+//! reaps them. The exit status is available if the kernel keeps it for the pidfd (Linux 6.15 and later), or
+//! while the process is still a zombie. Otherwise it is reported as unknown. Signals are sent through the
+//! pidfd, because the PID may be reused.
 
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::path::Path;
@@ -26,39 +27,42 @@ use crate::table::State;
 use crate::wire::Status;
 use crate::{sweep, sys};
 
-/// Finds the processes of a generation: state directory, name and generation as the daemon gave them; numbers.
+/// A function that returns the PIDs of a generation, given the state directory and the name and generation
+/// that the daemon assigned.
 pub type Members = fn(&Path, &str, u64) -> Vec<i32>;
 
-/// What tells a process from every other one that has or will have its number.
+/// Identifies a process even if its PID is reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Identity {
     pub pid: i32,
-    /// Of its pidfd, unique until the next boot; 0: this kernel has none.
+    /// The inode of the process's pidfd, which is unique until the next boot. 0 if the kernel has no such
+    /// inodes.
     pub inode: u64,
-    /// Nanoseconds of the boot clock it was cloned between.
+    /// Boot clock readings from before and after the process was cloned, in nanoseconds.
     pub born: [u64; 2],
 }
 
 impl Identity {
-    /// A child just cloned; `before`: the boot clock before that.
+    /// Returns the identity of a child that was just cloned. `before` is the boot clock reading from before
+    /// the clone.
     pub fn of(child: &Child, before: u64) -> Identity {
         let inode = sys::pidfd_inode(child.pidfd.as_raw_fd()).unwrap_or(0);
         Identity { pid: child.pid, inode, born: [before, sys::since_boot()] }
     }
 
-    /// A process that was found.
+    /// Returns the identity of an existing process, from its pidfd and its start time.
     pub fn of_found(pid: i32, pidfd: &OwnedFd, stat: &Stat) -> Identity {
         let inode = sys::pidfd_inode(pidfd.as_raw_fd()).unwrap_or(0);
         Identity { pid, inode, born: [stat.started * sys::tick(); 2] }
     }
 
-    /// The process, if it is still that one: running, or ended and not reaped.
+    /// Opens a pidfd if the PID still belongs to this process, whether it is running or a zombie.
     pub fn open(&self) -> Option<OwnedFd> {
         let pidfd = sys::pidfd(self.pid)?;
         let same = match sys::pidfd_inode(pidfd.as_raw_fd()) {
             Some(inode) if self.inode != 0 => inode == self.inode,
             _ => {
-                // In clock ticks, so a tick more on both sides.
+                // The start time is in clock ticks, so allow one tick of error on each side.
                 let tick = sys::tick();
                 let born = Stat::of(self.pid)?.started.saturating_mul(tick);
                 self.born[0].saturating_sub(tick) <= born && born <= self.born[1].saturating_add(tick)
@@ -68,18 +72,18 @@ impl Identity {
     }
 }
 
-/// What `/proc/PID/stat` says.
+/// Selected fields of `/proc/PID/stat`.
 pub(crate) struct Stat {
     pub zombie: bool,
     pub parent: i32,
     pub session: i32,
-    /// In clock ticks of the boot clock.
+    /// The start time, in clock ticks since boot.
     pub started: u64,
-    /// As `wait` tells it; 0 also when it is none of our business.
+    /// The exit status in the format of `wait`. It also reads as 0 if we lack the permission to see it.
     status: i32,
-    /// The kernel's flags of it.
+    /// The kernel's `PF_*` flags of the process.
     flags: u64,
-    /// Where its environment begins and ends; zeros while a program is being executed.
+    /// The start and end addresses of the environment. Both are zero during an exec.
     environment: [u64; 2],
 }
 
@@ -89,10 +93,10 @@ impl Stat {
         let text = sys::stat(pid, &mut text)?;
         let end = text.iter().rposition(|&b| b == b')')?;
         let rest = std::str::from_utf8(text.get(end + 2..)?).ok()?;
-        // The third field is the first here.
+        // Index 0 is the third field of the file.
         let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
         Some(Stat {
-            // If its first thread alone has ended, it lives.
+            // If only the main thread has exited, the process is still alive.
             zombie: matches!(*fields.first()?, "Z" | "X") && matches!(*fields.get(17)?, "0" | "1"),
             parent: fields.get(1)?.parse().ok()?,
             session: fields.get(3)?.parse().ok()?,
@@ -103,7 +107,8 @@ impl Stat {
         })
     }
 
-    /// Where none can be read: one that has an environment now, or will have when its program has been executed.
+    /// Returns whether the process has an environment, or will have one when its exec completes. Used after
+    /// reading the environment returned nothing.
     pub fn may_have_environment(&self) -> bool {
         const PF_EXITING: u64 = 4;
         const PF_KTHREAD: u64 = 0x0020_0000;
@@ -112,7 +117,7 @@ impl Stat {
     }
 }
 
-/// How a process that is no child of ours has ended; `None`: it has not.
+/// Returns the exit status of a process that is not our child, or `None` if it is still running.
 pub(crate) fn wait(pidfd: RawFd, pid: i32) -> Option<Status> {
     if !sys::readable(pidfd, Duration::ZERO) {
         return None;
@@ -120,7 +125,7 @@ pub(crate) fn wait(pidfd: RawFd, pid: i32) -> Option<Status> {
     Some(
         sys::exit_of(pidfd)
             .or_else(|| Stat::of(pid).filter(|stat| stat.zombie && sys::is_root()).map(|stat| stat.status))
-            // Reaped between the two.
+            // The process may have been reaped between the two previous attempts.
             .or_else(|| sys::exit_of(pidfd))
             .map_or(Status::Unknown, |status| {
                 if libc::WIFEXITED(status) {
@@ -133,8 +138,10 @@ pub(crate) fn wait(pidfd: RawFd, pid: i32) -> Option<Status> {
 }
 
 impl Keeper {
-    /// Takes over what a former keeper has left, before the first daemon starts: how many live, how many have
-    /// ended. `held`: pidfds that somebody kept for us meanwhile.
+    /// Adopts the entries that a previous keeper saved. Runs before the first daemon starts.
+    ///
+    /// `held` contains the pidfds that systemd's fd store kept open. Returns the number of processes that are
+    /// still running and the number that have exited.
     pub fn take_over(
         &mut self,
         past: Vec<(usize, SavedEntry)>,
@@ -178,7 +185,8 @@ impl Keeper {
                 false => ended += 1,
             }
         }
-        // Nobody waits for helpers any more. Whom they have started is found only as long as they are there.
+        // Nothing waits for the adopted helper processes any more, so kill them now. Their children can only
+        // be found while they are alive.
         let living = self.table.iter().filter(|(_, entry)| entry.lives() && !entry.is_main());
         sweep::end_sessions(living.map(|(_, entry)| &entry.identity));
         (alive, ended)
@@ -186,10 +194,10 @@ impl Keeper {
 }
 
 impl Keeper {
-    /// Another process is the main process of a generation from now on. The one before is an orphan when it ends, as any
-    /// other that a service leaves behind.
+    /// Makes `pid` the main process of a generation (`MAINPID=`), and returns false if that is not possible.
+    /// The previous main process is reaped as an orphan, like any other process that a service leaves behind.
     pub fn follow(&mut self, slot: u32, generation: u64, pid: i32) -> bool {
-        // The host of a library reaps its own children.
+        // A host program reaps its own children.
         let place = match self.table.get(slot).filter(|entry| entry.generation == generation) {
             Some(entry) if !matches!(self.daemon.life, Life::Program) => entry.state(),
             _ => return false,
@@ -197,7 +205,8 @@ impl Keeper {
         if let State::Starting { slot: place } = place {
             match self.outcome(place) {
                 Some(Ok(())) => self.executed(slot),
-                // It speaks, and so it has been executed: what is left of its start is looked at when it is over.
+                // A process that sends notifications has executed its program. If its start has no outcome
+                // yet, `poll_starts` collects it later.
                 _ => return false,
             }
         } else if !matches!(place, State::Running | State::Ended(_)) {
@@ -219,8 +228,8 @@ impl Keeper {
     }
 }
 
-/// One that was cloned and not noted: the oldest of its generation that leads a session and is not older than
-/// the clone.
+/// Finds a process that was cloned but not recorded. It is the oldest session leader in its generation that
+/// started no earlier than the clone.
 fn find(mark: &SavedEntry, members: &dyn Fn(&str, u64) -> Vec<i32>) -> (Identity, Option<OwnedFd>) {
     let name = String::from_utf8_lossy(&mark.name);
     let tick = sys::tick();
@@ -234,7 +243,7 @@ fn find(mark: &SavedEntry, members: &dyn Fn(&str, u64) -> Vec<i32>) -> (Identity
     (Identity::of_found(pid, &pidfd, &stat), Some(pidfd))
 }
 
-/// The pidfd of this process, if it is among these.
+/// Removes the pidfd of this process from `held` and returns it, if it is there.
 fn take(held: &mut Vec<OwnedFd>, identity: &Identity) -> Option<OwnedFd> {
     let is_it =
         |fd: &OwnedFd| identity.inode != 0 && sys::pidfd_inode(fd.as_raw_fd()) == Some(identity.inode);
@@ -242,8 +251,8 @@ fn take(held: &mut Vec<OwnedFd>, identity: &Identity) -> Option<OwnedFd> {
     Some(held.swap_remove(at))
 }
 
-/// Two daemons would fight for socket and log pipes. A daemon ends by itself when its keeper is gone, unless it
-/// hangs.
+/// Kills the previous keeper's daemon, because two daemons would compete for the control socket and the log
+/// pipes. A daemon exits by itself when its keeper dies, unless it hangs.
 fn end_former_daemon(mark: &SavedEntry) {
     if mark.stage != Stage::Alive {
         return;
@@ -251,7 +260,7 @@ fn end_former_daemon(mark: &SavedEntry) {
     if let Some(pidfd) = mark.identity.open() {
         sys::signal(pidfd.as_raw_fd(), libc::SIGKILL, false);
         if !sys::readable(pidfd.as_raw_fd(), Duration::from_secs(5)) {
-            say("the daemon of an earlier keeper does not die");
+            say("cannot kill the daemon of the previous keeper: it is still running after SIGKILL");
         }
     }
 }

@@ -1,20 +1,21 @@
-//! Descriptors that outlive the daemon, each under a name the daemon has chosen.
+//! Keeps descriptors open across daemon restarts, each under a name that the daemon chose.
 //!
-//! The daemon opens listening sockets and puts them here; the next daemon finds them in its snapshot. The
-//! keeper does nothing with them but hold them: as long as it lives, whoever connects is not refused.
+//! The daemon opens listening sockets and stores them here, and the next daemon receives them in its
+//! snapshot. The keeper only holds them open, so that clients are not refused while it runs.
 
 use std::os::fd::OwnedFd;
 
 use crate::wire::MAX_HELD;
 
-/// All of them, in the order they came.
+/// The held descriptors, in the order in which they were added.
 #[derive(Default)]
 pub(crate) struct HeldDescriptors {
     held: Vec<(Box<[u8]>, OwnedFd)>,
 }
 
 impl HeldDescriptors {
-    /// Takes a descriptor in. One of the same name is replaced; a full bank takes nothing.
+    /// Stores a descriptor, replacing any with the same name. The descriptor is closed if [`MAX_HELD`] others
+    /// are already stored.
     pub fn put(&mut self, name: &[u8], fd: OwnedFd) {
         self.drop(name);
         if self.held.len() < MAX_HELD {
@@ -22,12 +23,12 @@ impl HeldDescriptors {
         }
     }
 
-    /// Closes one; an unknown name is none.
+    /// Closes the descriptor with this name, if there is one.
     pub fn drop(&mut self, name: &[u8]) {
         self.held.retain(|(held, _)| **held != *name);
     }
 
-    /// The `n`-th.
+    /// Returns the name and descriptor at index `n`.
     pub fn get(&self, n: usize) -> Option<(&[u8], &OwnedFd)> {
         self.held.get(n).map(|(name, fd)| (&**name, fd))
     }

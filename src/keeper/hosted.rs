@@ -1,13 +1,14 @@
-//! The keeper of another program, which has woodward as a library: a process of its own, so that services end with that
-//! program whatever ends it.
+//! The keeper of a *host program*, which embeds woodward as a library. The keeper is a separate process, so
+//! that it can stop the services however the host program exits.
 //!
-//! ```text
-//! program open ──channel closed──► services stopped: SIGTERM, ten seconds, SIGKILL ──► over
-//!      ▲              └─ they are to outlive it ──► nobody there ──SIGTERM──► the same
-//!      └──────────────── another program knocks ◄──────┘  └─ none of them runs any more ──► over
-//! ```
+//! When the channel closes:
 //!
-//! Signals are not passed on: the program has handlers of its own, or none.
+//! * By default the keeper sends SIGTERM to the services, sends SIGKILL after ten seconds, and exits.
+//! * If the services are to outlive the program ([`Host::keeps`]), the keeper waits for the next program to
+//!   connect. While it waits, SIGTERM makes it stop the services in the same way. It exits when no service is
+//!   running.
+//!
+//! Signals are not forwarded, because the host program handles its own.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -18,30 +19,34 @@ use std::time::Duration;
 use crate::keeper::Keeper;
 use crate::{TRY_AGAIN, setup, strays, sys};
 
-/// The socket at which the next program knocks, in the state directory.
+/// The name of the socket in the state directory that the next host program connects to.
 pub const DOOR: &str = "keeper.sock";
 
-/// How long the services of the last program have to be gone.
+/// How long to wait for the previous program's keeper to stop its services and release the lock.
 const PATIENCE: Duration = Duration::from_secs(25);
 
-/// Between two looks at what is about to end.
+/// The polling interval for processes that should exit soon.
 const SOON: Duration = Duration::from_millis(10);
-/// The same for what is not.
+/// The polling interval for processes that are slow to exit.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// What a program wants of its keeper.
+/// The configuration of a keeper that serves a host program.
 pub struct Host<'a> {
-    /// The state directory, locked as long as the keeper lives.
+    /// The state directory. It stays locked while the keeper runs.
     pub state: &'a Path,
     /// The keeper's end of the channel.
     pub channel: OwnedFd,
-    /// Services outlive the program, and the next one takes them over.
+    /// Whether the services outlive the program, so that the next program can take them over.
     pub keeps: bool,
 }
 
-/// Serves the program until nothing runs any more. Call it with one thread. `ready` is called when it can be spoken to, `rest`
-/// when all is over and nobody else has the state directory yet. `Err`: it never could; [`TRY_AGAIN`] if another program has that
-/// directory.
+/// Serves the host program until no service is running. Call this while the process has only one thread.
+///
+/// `ready` is called when the keeper accepts requests. `rest` is called at the end, while the state directory
+/// is still locked.
+///
+/// If the keeper cannot start, the error is its exit code: [`TRY_AGAIN`] if another program has locked the
+/// state directory, or else 1.
 pub fn host(host: Host<'_>, ready: impl FnOnce(), rest: impl FnOnce()) -> Result<(), u8> {
     let lock = match lock(host.state) {
         Ok(Some(lock)) => lock,
@@ -51,14 +56,15 @@ pub fn host(host: Host<'_>, ready: impl FnOnce(), rest: impl FnOnce()) -> Result
     let door = host.keeps.then(|| listen(host.state)).transpose();
     match door.and_then(|door| Keeper::hosted(host.channel, door)) {
         Ok(keeper) => {
-            // Above the windows of starts, so that no child that hangs in its exec has it.
+            // Move the lock above the starter's descriptor windows, so that a child that hangs in exec does
+            // not keep it open.
             let _lock = lock.try_clone().unwrap_or(lock);
             ready();
             if keeper.run() == TRY_AGAIN {
                 end_strays();
             }
             if host.keeps {
-                // Whoever still knocks would find nobody.
+                // Remove the socket, because nothing listens on it any more.
                 let _ = std::fs::remove_file(host.state.join(DOOR));
             }
             rest();
@@ -68,22 +74,23 @@ pub fn host(host: Host<'_>, ready: impl FnOnce(), rest: impl FnOnce()) -> Result
     }
 }
 
-/// The program has died, and what its services have left behind goes the same way.
+/// Kills and reaps the processes that the services left behind after the host program died.
 fn end_strays() {
     let begin = sys::now();
     loop {
-        // SAFETY: plain calls.
+        // SAFETY: a null status pointer is allowed.
         unsafe { while libc::waitpid(-1, std::ptr::null_mut(), libc::WNOHANG) > 0 {} }
         if !strays::any() {
             return;
         }
         strays::kill(|| ());
-        // One that waits for a disk may be there for hours.
+        // A process that is blocked on a disk may take hours to die, so slow down.
         sys::pause(if sys::now() < begin + PAUSE.as_nanos() as u64 { SOON } else { PAUSE });
     }
 }
 
-/// The services of the last program may still be stopping.
+/// Locks the state directory, or returns `None` on timeout. Retries because the previous program's services
+/// may still be stopping.
 fn lock(state: &Path) -> io::Result<Option<std::fs::File>> {
     let until = sys::now() + PATIENCE.as_nanos() as u64;
     loop {
@@ -98,19 +105,20 @@ fn lock(state: &Path) -> io::Result<Option<std::fs::File>> {
 fn listen(state: &Path) -> io::Result<OwnedFd> {
     let _ = std::fs::remove_file(state.join(DOOR));
     let kind = libc::SOCK_SEQPACKET | libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
-    // SAFETY: plain call.
+    // SAFETY: the call takes no pointers.
     let socket = sys::owned(unsafe { libc::socket(libc::AF_UNIX, kind, 0) })?;
     let (address, length, _directory) = address(state)?;
     // SAFETY: reads `address`.
     sys::check(unsafe { libc::bind(socket.as_raw_fd(), (&raw const address).cast(), length) })?;
-    // SAFETY: plain call.
+    // SAFETY: the call takes no pointers.
     sys::check(unsafe { libc::listen(socket.as_raw_fd(), 4) })?;
     Ok(socket)
 }
 
-/// A channel to the keeper that an earlier program has left behind in this state directory, if there is one.
+/// Connects to the keeper that an earlier host program left running in this state directory. Fails if there
+/// is none.
 pub fn knock(state: &Path) -> io::Result<OwnedFd> {
-    // SAFETY: plain call.
+    // SAFETY: the call takes no pointers.
     let socket =
         sys::owned(unsafe { libc::socket(libc::AF_UNIX, libc::SOCK_SEQPACKET | libc::SOCK_CLOEXEC, 0) })?;
     let (address, length, _directory) = address(state)?;
@@ -119,12 +127,13 @@ pub fn knock(state: &Path) -> io::Result<OwnedFd> {
     Ok(socket)
 }
 
-/// The door's address by a descriptor of its directory: names of sockets are short, paths need not be.
+/// Returns the address of the [`DOOR`] socket, and the directory descriptor that the address refers to. The
+/// address goes through `/proc/self/fd` because the real path may be too long for a socket address.
 fn address(state: &Path) -> io::Result<(libc::sockaddr_un, libc::socklen_t, OwnedFd)> {
     let path = std::ffi::CString::new(state.as_os_str().as_bytes())?;
     let directory = sys::open(&path, libc::O_PATH | libc::O_DIRECTORY)?;
     let name = format!("/proc/self/fd/{}/{DOOR}", directory.as_raw_fd());
-    // SAFETY: all zeros is a valid value.
+    // SAFETY: a zeroed `sockaddr_un` is valid.
     let mut address: libc::sockaddr_un = unsafe { std::mem::zeroed() };
     address.sun_family = libc::AF_UNIX as libc::sa_family_t;
     for (place, byte) in address.sun_path.iter_mut().zip(name.bytes()) {
@@ -135,33 +144,37 @@ fn address(state: &Path) -> io::Result<(libc::sockaddr_un, libc::socklen_t, Owne
 }
 
 impl Keeper {
-    /// The next program knocks. Only one is served: the last one may have gone just now.
+    /// Accepts a connection from the next host program. Only one program is served at a time, so this first
+    /// checks whether the previous one has just disconnected.
     pub(crate) fn knocked(&mut self, now: u64) {
         let Some(door) = self.door.as_ref().map(AsRawFd::as_raw_fd) else { return };
         let flags = libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
-        // SAFETY: plain call; who it is does not matter, the directory is the owner's alone.
+        // The peer is not checked, because only the owner can access the directory. SAFETY: null address
+        // pointers are allowed.
         let next = unsafe { libc::accept4(door, std::ptr::null_mut(), std::ptr::null_mut(), flags) };
         let Ok(next) = sys::owned(next) else { return };
         self.receive(now, usize::MAX);
         if self.daemon.channel.is_none() {
-            // One that cannot be served sees the end of its channel.
+            // If this fails, the program sees its channel close.
             let _ = self.open(next);
         }
     }
 
-    /// Who comes now starts a keeper of its own, which waits for this one.
+    /// Stops accepting host programs. The next program then starts its own keeper, which waits for this one
+    /// to exit.
     pub(crate) fn close_door(&mut self) {
         if let Some(door) = self.door.take() {
             self.epoll.remove(door.as_raw_fd());
         }
     }
 
-    /// The program is gone.
+    /// Handles the disconnect of the host program: stops the services, or waits for the next program.
     pub(crate) fn abandoned(&mut self, now: u64) {
         if self.door.is_none() || self.daemon.code.is_some() || self.table.living() == 0 {
             self.terminate(now);
         } else {
-            // Whoever reads what the program writes waits for the end of that.
+            // Release the inherited stdio. Otherwise a reader of the program's output would never see end of
+            // file.
             sys::let_go_of_standard();
         }
     }

@@ -1,96 +1,102 @@
-//! Everything a start executes, laid out once by the daemon, so that the keeper only checks bounds and turns
-//! offsets into pointers.
+//! The *image* of a process: its program, arguments, environment and settings in one buffer. The daemon
+//! encodes it, so the keeper only checks bounds and turns offsets into pointers.
 //!
 //! ```text
-//! Head   u64 offsets of the strings of argv, then of the environment   limits   groups   the strings, each with its zero byte
+//! header   u64 offsets of the argv strings, then of the environment   limits   groups   NUL-terminated strings
 //! ```
 //!
-//! All offsets count from the start of the image; the last byte of an image is zero, so every offset within
-//! it is a string.
+//! All offsets are relative to the start of the image. The last byte is zero, so every offset within the
+//! image points to a NUL-terminated string.
 
-/// Largest image, in bytes, together with the additions of a start and the pointers made of both.
+/// The maximum size of an image in bytes, including the extra environment variables of a start and the
+/// pointer arrays.
 pub const MAX_IMAGE: usize = 1 << 20;
 
-/// What is to be executed, as the daemon knows it.
+/// A description of the process to start, before it is encoded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Image {
-    /// File to execute; no look-up in `PATH` happens.
+    /// The path of the program. `PATH` is not searched.
     pub program: Vec<u8>,
-    /// Its arguments, the first is its own name.
+    /// The arguments, starting with `argv[0]`.
     pub arguments: Vec<Vec<u8>>,
-    /// `NAME=value`.
+    /// The environment, as `NAME=value` strings.
     pub environment: Vec<Vec<u8>>,
-    /// Working directory.
+    /// The working directory.
     pub directory: Option<Vec<u8>>,
-    /// Standard input.
+    /// The source of standard input.
     pub stdin: Stdin,
-    /// User and group, and all supplementary groups; `None`: the keeper's.
+    /// The user and groups to run as, or `None` to keep the keeper's.
     pub ids: Option<Ids>,
-    /// File mode creation mask.
+    /// The file mode creation mask.
     pub umask: Option<u32>,
-    /// Nice value.
+    /// The nice value.
     pub nice: Option<i32>,
-    /// `oom_score_adj`, written when the program has been executed.
+    /// The `oom_score_adj` value, which is written after the exec.
     pub oom_score_adjust: Option<i32>,
-    /// `RLIMIT_…`, soft, hard.
+    /// The resource limits, each as its `RLIMIT_*` number, soft limit and hard limit.
     pub limits: Vec<(u32, u64, u64)>,
-    /// It may run only while the right of its group stands, and dies with the keeper: of a failover group.
+    /// Whether the process belongs to a failover group. It may then run only while the lease is valid, and it
+    /// is killed if the keeper dies.
     pub bound: bool,
 }
 
-/// Standard input.
+/// The source of a process's standard input.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Stdin {
     /// `/dev/null`.
     #[default]
     Null,
-    /// A pipe that never says anything and never ends.
+    /// A pipe that never delivers data and never reaches end of file.
     Open,
-    /// The keeper's own; of the daemon too the output.
+    /// The keeper's own standard input. If no output is given, as for the daemon, stdout and stderr are
+    /// inherited too.
     Inherit,
 }
 
-/// User and groups.
+/// The user and groups that a process runs as.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ids {
-    /// User.
+    /// The user ID.
     pub uid: u32,
-    /// Group.
+    /// The primary group ID.
     pub gid: u32,
-    /// Supplementary groups.
+    /// The supplementary group IDs.
     pub groups: Vec<u32>,
 }
 
-/// What a start consists of, in this order; the one that failed is reported. A new one goes to the end, and into `ALL`: the numbers
-/// are in the keeper's saved table, which the program that follows reads.
+/// A step in starting a process. A failed start reports the step that failed.
+///
+/// Add a new step at the end, and to `ALL`. The numbers are stored in the saved process table, which the next
+/// version reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Step {
-    /// The keeper's own preparations: the image, a place for the child.
+    /// Loading the image and reserving a starter slot, in the keeper.
     Prepare = 1,
-    /// The new process.
+    /// Creating the process.
     Clone,
-    /// Entering its control group.
+    /// Entering the cgroup.
     Cgroup,
-    /// Session.
+    /// Creating a new session.
     Session,
-    /// Descriptors.
+    /// Setting up the file descriptors.
     Descriptors,
-    /// Resource limits.
+    /// Setting the resource limits.
     Limits,
-    /// Nice value.
+    /// Setting the nice value.
     Nice,
-    /// Supplementary groups.
+    /// Setting the supplementary groups.
     Groups,
-    /// Group.
+    /// Setting the group ID.
     Group,
-    /// User.
+    /// Setting the user ID.
     User,
-    /// Working directory.
+    /// Changing to the working directory.
     Directory,
-    /// Execution of the program.
+    /// Executing the program.
     Execute,
-    /// The right to run: the term of its group is over, or nobody has bound it; or the keeper has died meanwhile.
+    /// Checking the lease. Fails if the failover group's term has ended, the group is not bound to a term, or
+    /// the keeper has died.
     Lease,
 }
 
@@ -111,13 +117,14 @@ impl Step {
         Step::Lease,
     ];
 
-    /// From a report.
+    /// Returns the step with this number, as it appears in a report.
     pub fn from_number(number: u8) -> Option<Step> {
         Step::ALL.into_iter().find(|&s| s as u8 == number)
     }
 }
 
-/// The start of every image. Limits follow, whose numbers have eight bytes: an odd number of new fields needs a spare one.
+/// The header of an image. Its size must be a multiple of eight bytes to keep the limits aligned, so add
+/// fields in pairs.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Head {
@@ -149,7 +156,7 @@ pub(crate) const BOUND: u32 = 32;
 
 const VERSION: u32 = 1;
 
-/// One limit as the image has it.
+/// A resource limit as it is encoded in an image.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Limit {
@@ -159,12 +166,13 @@ pub(crate) struct Limit {
 }
 
 impl Image {
-    /// The bytes for the keeper. Strings must not contain zero bytes: what follows one is lost.
+    /// Encodes the image for the keeper. A string that contains a NUL byte is cut off there.
     pub fn encode(&self) -> Vec<u8> {
         self.encode_with(std::iter::empty())
     }
 
-    /// The same with more variables, by name and value: there may be many, and so nobody has to put each together before.
+    /// Like [`Image::encode`], with more environment variables. They are given as names and values, so that
+    /// the caller need not allocate a string for each.
     pub fn encode_with<'a>(&self, more: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone) -> Vec<u8> {
         let mut head = Head { version: VERSION, ..Head::default() };
         head.arguments = self.arguments.len() as u32;
@@ -236,7 +244,7 @@ impl Image {
     }
 }
 
-/// An image that may be trusted: every offset lies within it and ends in a zero byte.
+/// A validated image: every offset is within the buffer and points to a NUL-terminated string.
 #[derive(Clone, Copy)]
 pub(crate) struct Checked<'a> {
     pub head: Head,
@@ -244,7 +252,7 @@ pub(crate) struct Checked<'a> {
 }
 
 impl<'a> Checked<'a> {
-    /// `None`: not an image.
+    /// Validates `bytes`, and returns `None` if they are not a valid image.
     pub fn new(bytes: &'a [u8]) -> Option<Checked<'a>> {
         let word = |i: usize| Some(u32::from_ne_bytes(bytes.get(4 * i..4 * i + 4)?.try_into().ok()?));
         let head = Head {
@@ -277,18 +285,18 @@ impl<'a> Checked<'a> {
         fits.then_some(checked)
     }
 
-    /// Offsets of the arguments, then of the environment.
+    /// Returns the offsets of the arguments, followed by those of the environment variables.
     pub fn strings(self) -> impl Iterator<Item = u64> + 'a {
         let table = &self.bytes[HEAD..self.limits_at()];
         table.as_chunks::<8>().0.iter().map(|bytes| u64::from_ne_bytes(*bytes))
     }
 
-    /// Where the limits are.
+    /// Returns the offset of the resource limits.
     pub fn limits_at(self) -> usize {
         HEAD + 8 * (self.head.arguments as usize + self.head.environment as usize)
     }
 
-    /// Where the groups are.
+    /// Returns the offset of the supplementary groups.
     pub fn groups_at(self) -> usize {
         self.limits_at() + size_of::<Limit>() * self.head.limits as usize
     }

@@ -1,22 +1,27 @@
-//! One command, supervised as a small init does it: `woodward run -- COMMAND`. No daemon, no tree, no restart.
+//! A minimal init for a single command: `woodward run -- COMMAND`. There is no daemon, no tree and no
+//! restart.
 //!
 //! ```text
-//! Running ──the command ends──► Leaving: whoever is left got SIGTERM and has `grace`
-//!                                  ├──nobody left──► end
-//!                                  └──grace is over, or SIGINT──► Killing: SIGKILL to all ──nobody left──► end
+//! Running ──the command exits──► Terminating: the remaining processes get SIGTERM and have `grace` to exit
+//!                                  ├──none left──► exit
+//!                                  └──grace expires, or SIGINT──► Killing: SIGKILL to all ──none left──► exit
 //! ```
 //!
-//! It works as PID 1 and elsewhere, where it is the sub-reaper of what is below. Signals go on by this rule:
+//! It works as PID 1, and elsewhere as the subreaper of its descendants. Signals are forwarded as follows:
 //!
-//! * SIGTERM goes to every process there is.
-//! * SIGTSTP, SIGTTIN, SIGTTOU and SIGCONT go to the command's process group, as a terminal's do; this process stops
-//!   and continues along with it, so that a shell's job control works.
-//! * Every other one, real-time signals too, goes to the command alone; with [`Reach::Group`] to its process group.
-//! * With [`Reach::Process`] every signal goes to the command alone, and what it leaves behind is not told.
+//! * SIGTERM goes to every descendant.
+//! * SIGTSTP, SIGTTIN, SIGTTOU and SIGCONT go to the command's process group, as they would from a terminal.
+//!   This process stops and continues with the command, so that a shell's job control works.
+//! * Every other signal, including real-time signals, goes only to the command. With [`Reach::Group`] it goes
+//!   to the command's process group.
+//! * With [`Reach::Process`], every signal goes only to the command, and the processes that it leaves behind
+//!   are not signalled.
 //!
-//! A [rewrite](Command::rewrite) comes before the rule. The command has the signals of before (blocked, ignored), a
-//! process group of its own, and the terminal, if this process had it. The time a command takes to end after SIGTERM
-//! is not limited: that is the business of whoever sent it.
+//! A [rewrite](Command::rewrite) is applied before these rules.
+//!
+//! The command inherits the original signal mask and ignored signals. It gets its own process group, and the
+//! terminal if this process had it. There is no timeout for the command after SIGTERM; that is up to the
+//! sender of the signal.
 
 use std::ffi::{CStr, CString};
 use std::io;
@@ -28,53 +33,54 @@ use crate::setup::{say, write_line};
 use crate::strays::{self, Strays};
 use crate::{first, sys};
 
-/// What `run -- COMMAND` is told.
+/// The options of `woodward run -- COMMAND`.
 pub struct Command {
-    /// Program, searched in `PATH`, and arguments. Not empty.
+    /// The program, which is searched for in `PATH`, and its arguments. Must not be empty.
     pub arguments: Vec<CString>,
-    /// Signals that become others: from, to; 0: nothing.
+    /// Signals to translate before forwarding, as `(from, to)` pairs. A target of 0 drops the signal.
     pub rewrite: Vec<(u8, u8)>,
     /// Exit codes of the command that are reported as 0.
     pub success: Vec<u8>,
-    /// Whom signals reach.
+    /// The processes that receive forwarded signals.
     pub reach: Reach,
-    /// Time between SIGTERM and SIGKILL for what the command leaves behind.
+    /// The time between SIGTERM and SIGKILL for the processes that the command leaves behind.
     pub grace: Duration,
-    /// The signal this process shall get when its parent ends.
+    /// The signal that this process receives when its parent exits.
     pub parent_death: Option<u8>,
-    /// Says on standard error who was reaped.
+    /// Whether to log each reaped process to standard error.
     pub verbose: bool,
 }
 
-/// Whom signals reach.
+/// The processes that receive forwarded signals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
-    /// SIGTERM every process, every other signal the command.
+    /// SIGTERM goes to every descendant, and other signals go to the command.
     Tree,
-    /// SIGTERM every process, every other signal the command's process group.
+    /// SIGTERM goes to every descendant, and other signals go to the command's process group.
     Group,
-    /// The command and nobody else.
+    /// Every signal goes only to the command.
     Process,
 }
 
-/// What is left is given this time between SIGTERM and SIGKILL, unless something else is asked for.
+/// The default time between SIGTERM and SIGKILL for leftover processes.
 pub const GRACE: Duration = Duration::from_secs(5);
-/// After SIGKILL nobody is waited for longer, in nanoseconds: it hangs in the kernel.
+/// How long to wait after SIGKILL, in nanoseconds. A process that outlasts this is stuck in the kernel.
 const KILL_TIMEOUT: u64 = 2_000_000_000;
-/// Not everybody who is left is a child, and so makes a SIGCHLD: looked for this often, in nanoseconds.
+/// How often to check for leftover processes, in nanoseconds. Polling is needed because only direct children
+/// cause a SIGCHLD.
 const RETRY_DELAY: u64 = 20_000_000;
-/// Exit codes of a shell: not found, found but not executable.
+/// The exit codes that a shell uses for a program that is missing or cannot be executed.
 const NOT_FOUND: i32 = 127;
 const NOT_EXECUTABLE: i32 = 126;
 
 enum State {
     Running,
-    /// The command has ended with this code; until then the rest may end by itself.
+    /// The command has exited with `code`. The remaining processes have until `until` to exit.
     Leaving {
         code: u8,
         until: u64,
     },
-    /// The rest got SIGKILL.
+    /// The remaining processes have been sent SIGKILL.
     Killing {
         code: u8,
         until: u64,
@@ -87,18 +93,23 @@ struct Init {
     state: State,
     strays: Strays,
     terminal: Terminal,
-    /// When to kill again.
+    /// When to send SIGKILL again.
     again: u64,
     text: Text,
 }
 
-/// Runs the command until it and everything below has ended. The exit code: the command's own, 128 + n if signal n
-/// ended it, 127 if it is not found, 126 if it cannot be executed; 1 if no process can be made (told on standard
-/// error). Call it with one thread.
+/// Runs the command until it and all its descendants have exited. Call this while the process has only one
+/// thread.
+///
+/// Returns the exit code:
+///
+/// * the command's own code, or 128 + n if signal n killed it;
+/// * 127 if the program is not found, or 126 if it cannot be executed;
+/// * 1 if no process can be created (the error is printed to standard error).
 pub fn supervise(command: Command) -> u8 {
     let ignored = first::ignored();
     let blocked = first::block();
-    // SAFETY: plain calls; nothing else runs in this process.
+    // SAFETY: the pointers refer to local values, and no other thread is running.
     unsafe {
         let default = [0usize; 4];
         for signal in 1..=64usize {
@@ -119,8 +130,8 @@ pub fn supervise(command: Command) -> u8 {
             return 1;
         }
     };
-    // SAFETY: plain calls. The command has what was open here; nobody shall wait for this process to close it, nor
-    // for a file system that it stands in.
+    // The command has inherited the descriptors and the working directory. Release them here, so that this
+    // process keeps no pipe open and no file system busy. SAFETY: the path is a valid C string.
     unsafe {
         libc::syscall(libc::SYS_close_range, 3, u32::MAX, 0);
         libc::chdir(c"/".as_ptr());
@@ -128,7 +139,8 @@ pub fn supervise(command: Command) -> u8 {
     Init::new(command, pid, terminal).run()
 }
 
-/// Before an init ends with this code: whoever is left is told, given five seconds, then killed.
+/// Cleans up before an init exits: sends SIGTERM to all remaining processes, and SIGKILL after five seconds.
+/// Returns `code`.
 pub(crate) fn leave(code: u8) -> u8 {
     let command = Command {
         arguments: Vec::new(),
@@ -170,7 +182,7 @@ impl Init {
                     continue;
                 }
                 State::Killing { code, until } if now >= until => return code,
-                // Again: somebody may have been forked meanwhile.
+                // Repeat the kill, because a process may have forked in the meantime.
                 State::Killing { .. } if now >= self.again => {
                     self.again = now + RETRY_DELAY;
                     strays::kill(reaper(&self.command, self.pid));
@@ -181,7 +193,7 @@ impl Init {
                 }
             };
             if wake.is_none() {
-                // Perhaps for weeks.
+                // The next signal may be weeks away, so release memory first.
                 self.text.give_back();
             }
             if let Some(signal) = wait_for_signal(wake.map(|at| Duration::from_nanos(at - now))) {
@@ -190,7 +202,7 @@ impl Init {
         }
     }
 
-    /// Waits for everybody who has ended.
+    /// Reaps all children that have exited.
     fn reap(&mut self) {
         loop {
             let mut status = 0;
@@ -214,7 +226,8 @@ impl Init {
         }
     }
 
-    /// The command has ended: whoever is left is told, unless it was already, with the command.
+    /// Handles the exit of the command. Sends SIGTERM to the remaining processes, except those that already
+    /// received it together with the command.
     fn ended(&mut self, code: u8) {
         let code = if self.command.success.contains(&code) { 0 } else { code };
         self.terminal.take_back(self.pid);
@@ -266,8 +279,8 @@ impl Init {
         }
     }
 
-    /// The command was stopped. If that came from the terminal it has, the shell that waits for this process wants
-    /// the terminal back.
+    /// Handles a job control stop of the command. If the terminal caused it, this process takes the terminal
+    /// back and stops too, so that the waiting shell regains control.
     fn stopped(&mut self, signal: i32) {
         let by_terminal = matches!(signal, libc::SIGTSTP | libc::SIGTTIN | libc::SIGTTOU);
         if by_terminal && self.terminal.take_back(self.pid) {
@@ -276,11 +289,12 @@ impl Init {
     }
 }
 
-/// Waits for orphans that have ended, until it comes to the command: its end is for [`Init::reap`].
+/// Returns a function that reaps exited orphans. It stops when it reaches the command, which [`Init::reap`]
+/// must handle.
 fn reaper(command: &Command, pid: i32) -> impl Fn() {
     move || {
         loop {
-            // SAFETY: all zeros is a valid value, which is filled; WNOWAIT takes nothing away.
+            // SAFETY: a zeroed `siginfo_t` is valid, and `WNOWAIT` does not reap the child.
             let ended = unsafe {
                 let mut info: libc::siginfo_t = std::mem::zeroed();
                 let options = libc::WEXITED | libc::WNOHANG | libc::WNOWAIT;
@@ -308,13 +322,13 @@ fn orphan_reaped(pid: i32, code: i32) {
     say(&format!("reaped orphan {pid}, exit code {code}"));
 }
 
-/// Stops this process until somebody continues it. The kernel spares PID 1.
+/// Stops this process until it receives SIGCONT. The kernel ignores this for PID 1.
 fn stop() {
-    // SAFETY: plain call.
+    // SAFETY: the call takes no pointers.
     unsafe { libc::raise(libc::SIGSTOP) };
 }
 
-/// The next signal; all are blocked.
+/// Waits for the next signal, or returns `None` on timeout. All signals must be blocked.
 #[inline(always)]
 fn wait_for_signal(within: Option<Duration>) -> Option<i32> {
     let spec = within.map(|t| libc::timespec {
@@ -322,24 +336,25 @@ fn wait_for_signal(within: Option<Duration>) -> Option<i32> {
         tv_nsec: libc::c_long::from(t.subsec_nanos() as i32),
     });
     let spec_at = spec.as_ref().map_or(0, |spec| std::ptr::from_ref(spec) as usize);
-    // SAFETY: reads `ALL` and the time; not through libc, which hides the signals of its threads.
+    // Use the raw call, because libc hides the signals that it reserves for threads. SAFETY: it only reads
+    // `ALL` and the timeout.
     let signal =
         unsafe { sys::raw(libc::SYS_rt_sigtimedwait, [&raw const first::ALL as usize, 0, spec_at, 8, 0]) };
     (signal > 0).then_some(signal as i32)
 }
 
-/// Makes the process of the command.
+/// Forks and executes the command, and returns its PID.
 fn start(command: &Command, terminal: &Terminal, blocked: u64, ignored: u64) -> io::Result<i32> {
-    // SAFETY: there is one thread.
+    // SAFETY: the process has only one thread.
     let pid = sys::check(unsafe { libc::fork() })?;
     if pid != 0 {
-        // Both do it, so that it is done whoever comes first.
-        // SAFETY: plain call.
+        // Both parent and child set the process group, so it does not matter which runs first.
+        // SAFETY: the call takes no pointers.
         unsafe { libc::setpgid(pid, pid) };
         terminal.hand_over(pid);
         return Ok(pid);
     }
-    // SAFETY: this process's own signals and memory; the pointers live until the exec.
+    // SAFETY: the calls affect only the child, and the pointers stay valid until the exec.
     unsafe {
         libc::setpgid(0, 0);
         terminal.hand_over(libc::getpid());
@@ -357,7 +372,7 @@ fn start(command: &Command, terminal: &Terminal, blocked: u64, ignored: u64) -> 
     }
 }
 
-/// Exit code and words.
+/// Returns the exit code and the error message for a failed exec.
 fn not_executed(program: &CStr, error: &io::Error) -> (i32, String) {
     let searched = !program.to_bytes().contains(&b'/');
     match error.raw_os_error() {
@@ -373,24 +388,25 @@ fn not_executed(program: &CStr, error: &io::Error) -> (i32, String) {
 
 /// The controlling terminal.
 struct Terminal {
-    /// If one of the standard descriptors is it.
+    /// The standard descriptor that refers to the controlling terminal, if any.
     fd: Option<RawFd>,
-    /// This process's own group; the command's process has another one before it takes the terminal.
+    /// The init's process group. It is stored because the child has already left that group when it takes the
+    /// terminal.
     group: i32,
 }
 
 impl Terminal {
     fn find() -> Terminal {
-        // SAFETY: plain calls; the first fails for everything but the controlling terminal.
+        // SAFETY: the calls take no pointers. `tcgetpgrp` fails for anything but the controlling terminal.
         unsafe {
             let fd = (0..=2).find(|fd| libc::tcgetpgrp(*fd) >= 0);
             Terminal { fd, group: libc::getpgrp() }
         }
     }
 
-    /// The group of `child` gets the foreground, if this process's has it.
+    /// Moves the process group of `child` to the foreground, if the init's group is in the foreground.
     fn hand_over(&self, child: i32) {
-        // SAFETY: plain calls; SIGTTOU is blocked.
+        // SAFETY: the calls take no pointers, and SIGTTOU is blocked.
         unsafe {
             if let Some(fd) = self.fd
                 && libc::tcgetpgrp(fd) == self.group
@@ -400,9 +416,10 @@ impl Terminal {
         }
     }
 
-    /// Back from the group of `child`; false: it did not have it.
+    /// Takes the foreground back from the process group of `child`. Returns false if that group did not have
+    /// it.
     fn take_back(&self, child: i32) -> bool {
-        // SAFETY: plain calls; SIGTTOU is blocked.
+        // SAFETY: the calls take no pointers, and SIGTTOU is blocked.
         unsafe {
             self.fd.is_some_and(|fd| libc::tcgetpgrp(fd) == child && { libc::tcsetpgrp(fd, self.group) == 0 })
         }
@@ -413,11 +430,12 @@ impl Terminal {
 mod tests {
     use super::*;
 
-    /// Else it reads before its parent has run, and is stopped for that.
+    /// Otherwise the command could read from the terminal before its parent has run, and be stopped by
+    /// SIGTTIN.
     #[test]
     fn a_command_takes_the_terminal_before_its_parent_gives_it() {
         let mut status = 0;
-        // SAFETY: the two processes make plain calls only, and end.
+        // SAFETY: the forked processes only make system calls and then exit.
         unsafe {
             let (mut master, mut fd) = (0, 0);
             let (name, settings, size) = (std::ptr::null_mut(), std::ptr::null(), std::ptr::null());

@@ -1,20 +1,24 @@
-//! The loop: one thread, one epoll, nothing that blocks.
+//! The keeper's event loop: one thread, one epoll instance, and no blocking calls.
 //!
-//! By the state of the daemon ([`Life`]), that is the program at the other end of the channel:
+//! The response to an event depends on the state of the channel's peer ([`DaemonState`]):
 //!
-//! | | a child, alive | a child that rests | the program that has this keeper |
+//! | Event | Daemon running | Daemon in backoff | Host program |
 //! |---|---|---|---|
-//! | a signal that stops | is told; silent for 5 s: services are stopped | the same | told only if no program is there: services are stopped |
-//! | nothing is heard for 1 s | the keeper reads the log pipes | | the same |
-//! | ... for 5 s | it is killed | | |
-//! | the channel closes | that counts as silence | | services are stopped, or wait for the next program |
-//! | it has ended | rests; gone for good if all is being stopped | | |
-//! | its time has come | | started, or the keeper is replaced first | |
-//! | it has said its last word | 5 s later it is killed, and every service with it | services are killed | the same |
+//! | Stop signal | Forward it; stop the services after 5 s of silence | The same | Stop the services if no program is connected |
+//! | No answer for 1 s | Take over the log pipes | | Take over the log pipes |
+//! | No answer for 5 s | Kill the daemon | | |
+//! | The channel closes | Count it as silence | | Stop the services, or wait for the next program |
+//! | The daemon exits | Back off, unless the keeper is stopping the services | | |
+//! | The backoff ends | | Start the daemon, or replace the keeper first | |
+//! | `Exit` request | Kill the daemon and the services after 5 s | Kill the services | Kill the services |
 //!
-//! Each wake-up does the same things in the same order: what happened (orders, ends, signals, log pipes),
-//! outcomes of starts and starts that waited, what is due, and last the reports. Reports are made from the
-//! table when there is room to send them; a full channel loses nothing.
+//! Every wake-up runs the same steps in this order:
+//!
+//! 1. Handle requests, exits, signals and readable log pipes.
+//! 2. Collect the outcomes of starts, and begin queued starts.
+//! 3. Run the timers that are due.
+//! 4. Send reports. They are built from the table when the socket can take them, so a full channel loses
+//!    nothing.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -39,8 +43,8 @@ use crate::table::Table;
 use crate::wire::{DESCRIPTORS, MESSAGE, Message};
 use crate::{Config, TRY_AGAIN};
 
-// What an epoll event is about: the upper four bits; an entry has its slot and the low bits of its generation
-// below.
+// The upper four bits of an epoll event's data identify its source. For a table entry, the other bits hold
+// the slot and the low bits of the generation.
 pub(crate) const CHANNEL_EVENT: u64 = 0;
 pub(crate) const DAEMON_EVENT: u64 = 1 << 60;
 const SIGNAL_EVENT: u64 = 2 << 60;
@@ -50,36 +54,37 @@ pub(crate) const LEASE_EVENT: u64 = 5 << 60;
 const DOOR_EVENT: u64 = 6 << 60;
 pub(crate) const STATE_EVENT: u64 = 7 << 60;
 
-/// Between the moment the daemon may no longer read log pipes and the moment the keeper does.
+/// The delay between taking the log pipes from the daemon and starting to read them.
 pub(crate) const TAKING: u64 = SECOND / 100;
-/// Messages read in one wake-up.
+/// The maximum number of messages that are read in one wake-up.
 const MESSAGES: usize = 64;
 
-/// Who keeps an eye on the log pipes.
+/// How the keeper monitors the log pipes. Pending output makes it ping the daemon, and it takes over the
+/// pipes if there is no answer.
 pub(crate) enum LogReader {
-    /// Nobody: the keeper reads them itself.
+    /// The keeper reads the pipes itself.
     Shut,
-    /// The next readable pipe makes the keeper ask the daemon.
+    /// The daemon reads the pipes. The keeper pings it as soon as a pipe is readable.
     Open,
-    /// It has been asked.
+    /// The keeper is waiting for the answer to its ping.
     Asked,
-    /// It has answered.
+    /// The daemon has answered. The keeper resumes watching at `until`.
     Resting { until: u64 },
-    /// It has not: the keeper reads them from now on. What the daemon was just doing with them is done by
-    /// then.
+    /// The daemon has not answered. The keeper starts reading at `until`, which gives the daemon time to
+    /// finish a read in progress.
     Taking { until: u64 },
 }
 
-/// Why nothing more is heard from the other side.
+/// The reason for closing the channel.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum End {
-    /// It has closed the channel, most likely because it is about to end.
+    /// The peer closed the channel, most likely because it is about to exit.
     Closed,
-    /// It cannot be understood.
+    /// The peer sent an invalid message.
     Malformed,
 }
 
-/// Whose a slot of the starter is.
+/// The user of a starter slot.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Owner {
     Nobody,
@@ -87,34 +92,35 @@ pub(crate) enum Owner {
     Entry(u32),
 }
 
-/// The other side of the channel.
+/// The keeper's view of the daemon, or of the host program that takes its place.
 pub(crate) struct Daemon {
-    /// What it is started from.
+    /// The encoded image from which the daemon is started.
     pub image: Vec<u8>,
     pub life: Life,
     pub rest: Rest,
     pub channel: Option<Channel>,
-    /// The next second of silence, and how many there were.
+    /// While an answer is awaited: when the next second of silence ends, and how many have passed.
     pub silence: Option<(u64, u32)>,
-    /// It has said its last word: the exit code.
+    /// The exit code from the daemon's `Exit` request, once it has sent one.
     pub code: Option<u8>,
-    /// Signals it is to be told of, bit n-1 for signal n; if it dies before, the next one is.
+    /// The signals to forward, with bit n-1 for signal n. If the daemon dies first, the next daemon receives
+    /// them.
     pub signals: u64,
-    /// Those that were sent to it and of which it may not have read.
+    /// The signals that were forwarded, but that the daemon may not have read yet.
     pub unread: u64,
 }
 
-/// The end of everything.
+/// The state of the shutdown.
 pub(crate) struct Shutdown {
     pub stage: Stop,
-    /// The next second of it.
+    /// When [`Keeper::shutdown_tick`] runs next.
     pub second: Option<u64>,
 }
 
-/// Processes that were left to the keeper.
+/// Bookkeeping for orphaned processes that were reparented to the keeper.
 #[derive(Default)]
 pub(crate) struct Orphans {
-    /// When to look for some that have ended.
+    /// When to scan for exited orphans.
     pub due: Option<u64>,
     pub reaped: u64,
 }
@@ -123,11 +129,13 @@ pub(crate) struct Keeper {
     pub epoll: Epoll,
     pub table: Table,
     pub starter: Starter,
+    /// The user of each starter slot.
     pub owners: Vec<Owner>,
     pub waiting: VecDeque<Waiting>,
-    /// Of processes that have ended: closed when the daemon has been told, which may start another one for it.
+    /// The pidfds of reaped processes. They are closed after the reports are sent, so that closing them does
+    /// not delay a restart.
     pub ended: Vec<OwnedFd>,
-    /// How many were started.
+    /// The number of processes started so far.
     pub order: u64,
     pub daemon: Daemon,
     pub shutdown: Shutdown,
@@ -137,30 +145,30 @@ pub(crate) struct Keeper {
     pub log_reader: LogReader,
     pub lease: Lease,
     pub cgroup_kill: Option<File>,
-    /// It is an init: whoever is left at the end is told first, after the loop.
+    /// Whether the keeper acts as an init, which sends SIGTERM to all remaining processes after the loop.
     pub init: bool,
-    /// `None`: it is a thread, and signals are its program's business.
+    /// The signalfd, or `None` if the keeper is a thread and its host program handles signals.
     pub signals: Option<OwnedFd>,
-    /// systemd, if that has started this process.
+    /// The sd_notify connection to the service manager, if there is one.
     pub listener: Option<Listener>,
     pub store: Store,
     pub replace: Replace,
     pub state: StateDirectory,
-    /// Of a program whose services outlive it: where the next one knocks.
+    /// The socket that the next host program connects to, if the services are to outlive the current one.
     pub door: Option<OwnedFd>,
-    /// When to give back what only the start has needed.
+    /// When to release the memory that was needed only during startup.
     pub trim: Option<u64>,
     pub message: Message,
     pub buffer: Vec<u8>,
 }
 
-/// Something that the keeper does when its time comes.
+/// A timed action: `at` returns when it is due, and `act` runs it.
 struct Timer {
     at: fn(&Keeper) -> Option<u64>,
     act: fn(&mut Keeper, u64),
 }
 
-/// All of them; what is due in one moment is done in this order.
+/// All timers. Timers that are due at the same time run in this order.
 const TIMERS: [Timer; 11] = [
     Timer {
         at: |keeper| keeper.orphans.due,
@@ -188,20 +196,23 @@ const TIMERS: [Timer; 11] = [
 ];
 
 impl Keeper {
-    /// The keeper process.
+    /// Creates a keeper that runs as its own process and starts the daemon. `handed` is the state from before
+    /// an upgrade.
     pub fn process(config: &Config, lock: File, handed: Option<Handed>) -> std::io::Result<Keeper> {
         let mut inherited = setup::prepare()?;
-        // Windows for starts must be low, and leave most descriptors to the services.
+        // The descriptor windows need low numbers, and must leave most descriptors for the services.
         let slots = (inherited.files[1] / 64).clamp(4, 64) as usize;
         let handed = handed.map(|mut handed| {
             handed.move_above(start::low(slots));
             inherited = handed.inherited;
             handed
         });
-        // The image before has had those of its own, and they are closed.
+        // After an upgrade there is nothing to collect: the previous binary received the fd store's
+        // descriptors, and the exec closed them.
         let held = if handed.is_none() { systemd::held(start::low(slots)) } else { Vec::new() };
         let starter = Starter::new(slots, inherited, true)?;
-        // Above the windows of starts, so that no child that hangs in its exec has it.
+        // Move the lock above the starter's descriptor windows, so that a child that hangs in exec does not
+        // keep it open.
         let lock = lock.try_clone().unwrap_or(lock);
         let signals = signals(config.init)?;
         let mut keeper = Keeper::new(starter, slots)?;
@@ -237,7 +248,7 @@ impl Keeper {
         if let Some(handed) = handed {
             handed.held.into_iter().for_each(|(name, fd)| keeper.held.put(&name, fd));
             for (slot, pipe, segment) in handed.logs {
-                // What cannot be taken up is opened again by the daemon.
+                // If this fails, the daemon reopens the pipe.
                 let _ = keeper.logs.put(slot, pipe, segment);
             }
             keeper.logs.take(true);
@@ -247,7 +258,8 @@ impl Keeper {
         Ok(keeper)
     }
 
-    /// The keeper process of another program; `fd` is its end of the channel, at `door` the next program knocks.
+    /// Creates the keeper process of a host program. `fd` is the keeper's end of the channel, and `door` is
+    /// the socket that the next host program connects to.
     pub fn hosted(mut fd: OwnedFd, mut door: Option<OwnedFd>) -> std::io::Result<Keeper> {
         let inherited = setup::prepare()?;
         let slots = (inherited.files[1] / 64).clamp(4, 64) as usize;
@@ -265,7 +277,7 @@ impl Keeper {
         Ok(keeper)
     }
 
-    /// The keeper thread of this program; `fd` is its end of the channel.
+    /// Creates a keeper that runs as a thread of this program. `fd` is the keeper's end of the channel.
     pub fn thread(fd: OwnedFd) -> std::io::Result<Keeper> {
         let inherited = setup::block_signals();
         let mut keeper = Keeper::new(Starter::new(16, inherited, true)?, 16)?;
@@ -316,7 +328,7 @@ impl Keeper {
         })
     }
 
-    /// Runs until everything has ended. The exit code.
+    /// Runs the event loop until the shutdown is complete, and returns the exit code.
     pub fn run(mut self) -> u8 {
         let mut events = [libc::epoll_event { events: 0, u64: 0 }; 256];
         let mut now = sys::now();
@@ -416,7 +428,7 @@ impl Keeper {
         }
     }
 
-    // ---- time -----------------------------------------------------------------------------------------------------
+    // ---- timers ----
 
     fn deadline(&self, now: u64) -> Option<u64> {
         TIMERS.iter().filter_map(|timer| (timer.at)(self)).chain(self.starter.look_at(now)).min()
@@ -474,21 +486,21 @@ impl Keeper {
                         CHANNEL_EVENT,
                     );
                 }
-                // Nobody there: its end is on the way.
+                // The peer is gone, and an event for that will follow.
                 Err(_) => channel.blocked = true,
             }
         }
     }
 }
 
-/// What the keeper hears: requests to stop, ends of children; an init all there are.
+/// Creates a signalfd for the stop signals, SIGHUP and SIGCHLD, or for every signal if `all` is set.
 fn signals(all: bool) -> std::io::Result<OwnedFd> {
-    // SAFETY: fills and reads `set`, whose first eight bytes are those of the kernel.
+    // SAFETY: the calls only access `set`, whose first eight bytes are the kernel's signal mask.
     unsafe {
         let mut set: libc::sigset_t = std::mem::zeroed();
         if all {
             libc::sigfillset(&mut set);
-            // musl keeps the first real-time signal for itself: it leaves it out here, and never blocks it.
+            // musl reserves the first real-time signal: `sigfillset` omits it, and musl never blocks it.
             let first = std::ptr::from_mut(&mut set).cast::<u64>();
             *first |= 1 << (34 - 1);
             sys::raw(libc::SYS_rt_sigprocmask, [libc::SIG_BLOCK as usize, first as usize, 0, 8, 0]);

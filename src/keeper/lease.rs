@@ -1,26 +1,34 @@
-//! The lease: holder of this node's right to run the services of its failover groups.
+//! Enforces the lease: the node's time-limited permission to run the services of its failover groups.
+//!
+//! A *term* is one unbroken period of holding the lease. Each failover group is *bound* to a term.
 //!
 //! ```text
-//! none ─Begin─► standing ─the deadline passes, End, the next Begin─► over ─Begin of a greater one─► standing
-//!                  └Arm┘ deadline = later
+//! none ─Begin─► active ─deadline passes, EndTerm, or the next Begin─► expired ─Begin of a higher term─► active
+//!                └Arm┘ extends the deadline
 //! ```
 //!
-//! The right ends at a *deadline*, on the clock that goes on while the machine is suspended. The daemon moves it on (`Arm`)
-//! whenever the cluster has confirmed that it may; the keeper only compares. At every wake-up it looks at the clock
-//! **first**, before it reads a message, and again before each start, so that whoever was frozen kills before it obeys:
+//! The lease expires at a deadline on the boot clock, which keeps running during a suspend. The daemon
+//! extends the deadline with `Arm` whenever the cluster confirms a heartbeat; the keeper only compares it
+//! with the clock.
 //!
-//! 1. every entry of a bound group by pidfd and process group, then all the rest by one write for each group into its
-//!    `cgroup.kill`, opened when it was bound;
-//! 2. the messages that take addresses and gates away;
-//! 3. only then what can wait: starts in the queue, processes known by their mark, the report.
+//! The keeper checks the clock **first** at every wake-up, before it reads a message, and before each start.
+//! So a keeper that was frozen kills the groups before it carries out any request. When the lease expires,
+//! the keeper:
 //!
-//! Nothing of 1 and 2 allocates, or waits for an exec, a disk or a network. A term that is over is never armed again, and
-//! nothing is started in a group of it, nor in a group nobody has bound.
+//! 1. kills every entry of a bound group by pidfd and process group, then all other processes with one write
+//!    to each group's `cgroup.kill`, which was opened when the group was bound;
+//! 2. sends the netlink messages that remove the addresses and close the gates;
+//! 3. does the less urgent work: it cancels queued starts, kills processes found by their environment marker,
+//!    and reports to the daemon.
 //!
-//! A wall clock that is set forward tells of time that this machine has slept through unknowingly: the deadline comes
-//! nearer by as much ([`clocks`]). One that is set back tells nothing.
+//! Steps 1 and 2 do not allocate, and do not wait for an exec, a disk or the network. An expired term is
+//! never armed again. No service of a failover group is started if the group's term has expired or the group
+//! is not bound.
 //!
-//! When the daemon is dead nothing happens here: a new one that arms in time has lost nothing.
+//! If the wall clock jumps forward, the machine may have been paused without noticing, so the deadline moves
+//! earlier by the same amount (see [`clocks`]). A backward jump is ignored.
+//!
+//! The death of the daemon does not affect the lease, as long as a new daemon extends it in time.
 
 mod clocks;
 mod means;
@@ -43,16 +51,16 @@ use crate::setup::say;
 use crate::wire::lease::{self as renewals, Standing, When};
 use crate::wire::{HELPER, MARK};
 
-/// The longest a deadline may lie ahead: a day, in milliseconds.
+/// The maximum lease time (`hold`): one day, in milliseconds.
 const MAX_HOLD: u64 = 24 * 60 * 60 * 1000;
-/// Nanoseconds.
+/// One millisecond, in nanoseconds.
 const MILLISECOND: u64 = 1_000_000;
-/// A `hold` under which a lifetime in seconds is sent though it is less than one.
+/// With a lease time below this, lifetimes that are counted in seconds are rounded up to at least one second.
 const COARSE: u64 = 2_000 * MILLISECOND;
-/// How often processes are looked for by their mark.
+/// The maximum number of `/proc` scans for processes with a group's environment marker.
 const LOOKS: usize = 16;
 
-/// The lease of a keeper.
+/// The keeper's lease state.
 #[derive(Default)]
 pub(crate) struct Lease {
     term: Option<Term>,
@@ -61,60 +69,64 @@ pub(crate) struct Lease {
     sockets: Sockets,
     means: Means,
     watchdog: Option<Watchdog>,
-    /// How many messages of the last arming were refused, and the first errno.
+    /// The number of netlink messages in the last batch that the kernel rejected, and the first errno.
     refused: (u32, i32),
-    /// Nanoseconds from the last deadline that was missed until all was killed.
+    /// The time from the last missed deadline until everything was killed, in nanoseconds.
     late: u64,
-    /// Nanoseconds by which the wall clock was set forward, if that is why it was missed.
+    /// The size of the wall clock jump that caused the expiry, in nanoseconds, or 0 if a jump was not the
+    /// cause.
     ahead: u64,
-    /// The daemon has to be told how it stands.
+    /// Whether the lease status must be reported to the daemon.
     pub changed: bool,
 }
 
-/// The last term that began.
+/// The most recent term.
 #[derive(Clone, Copy)]
 struct Term {
     number: u64,
-    /// Nanoseconds a deadline may lie ahead.
+    /// The lease time: how far in the future a deadline may be, in nanoseconds.
     hold: u64,
-    /// Nanoseconds of the boot clock; `None`: it was never armed, and nothing may run yet.
+    /// The deadline on the boot clock, in nanoseconds. `None` until the term is first armed; nothing may run
+    /// before then.
     deadline: Option<u64>,
+    /// The sequence number of the last `Arm` request that was accepted.
     armed: u64,
-    /// Nanoseconds by which the wall clock has brought the deadline nearer.
+    /// How much earlier wall clock jumps have made the deadline, in nanoseconds.
     nearer: u64,
-    /// When it was over; `None`: it stands.
+    /// When the term expired, or `None` while it is active.
     fired: Option<u64>,
 }
 
-/// A group that dies with a term.
+/// A failover group whose processes are killed when its term expires.
 struct Group {
     name: Vec<u8>,
     term: u64,
-    /// `cgroup.kill` and `cgroup.events` of its directory; `None`: there are no control groups.
+    /// The group's `cgroup.kill` and `cgroup.events` files, or `None` without cgroups.
     files: Option<(File, File)>,
-    /// As the daemon wrote them, and as they are sent.
+    /// The netlink messages as the daemon encoded them. `messages` holds them ready to send.
     encoded: Vec<u8>,
     messages: Vec<netlink::Message>,
 }
 
-/// May something of this name be started?
+/// Whether the lease allows a process to start.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Right {
-    /// Nobody has bound its group.
+    /// The process is not in a bound group.
     Unbound,
-    /// The term of its group stands, and is armed.
+    /// The group's term is active and armed.
     Stands,
-    /// It does not.
+    /// The group's term has expired or has not been armed yet.
     Over,
 }
 
 impl Lease {
-    /// Nanoseconds of the boot clock at which the right to run ends.
+    /// Returns when the lease expires, in nanoseconds on the boot clock. `None` unless a term is active and
+    /// armed.
     fn deadline(&self) -> Option<u64> {
         self.term.filter(|term| term.fired.is_none())?.deadline
     }
 
-    /// The right of what has this name in the table.
+    /// Returns the lease state for the table entry with this name.
     pub fn right(&self, name: &[u8]) -> Right {
         let Some(group) = self.groups.iter().find(|group| group.has(name)) else { return Right::Unbound };
         let stands = self
@@ -123,7 +135,7 @@ impl Lease {
         if stands { Right::Stands } else { Right::Over }
     }
 
-    /// As the daemon is told; `None`: there has never been a term.
+    /// Returns the lease status to report to the daemon, or `None` if no term has ever begun.
     pub fn standing(&self) -> Option<Standing> {
         let term = self.term?;
         let watchdog = if self.watchdog.is_some() { renewals::WATCHDOG } else { 0 };
@@ -140,19 +152,20 @@ impl Lease {
         })
     }
 
-    /// Name and term of the nth bound group.
+    /// Returns the name and term of the bound group at index `n`.
     pub fn bound(&self, n: usize) -> Option<(&[u8], u64)> {
         self.groups.get(n).map(|group| (group.name.as_slice(), group.term))
     }
 
-    /// Sends the messages of one kind, of all groups. `left`: nanoseconds until the deadline.
+    /// Sends the groups' netlink messages of one kind. `left` is the time until the deadline, in nanoseconds.
     fn send(&mut self, when: When, left: u64) {
         self.refused = (0, 0);
-        // Whole seconds are too coarse for a short rhythm: an address that was not renewed for want of a whole second would
-        // vanish from a node whose beats are only slow.
+        // Whole seconds are too coarse for a short lease time. If a renewal were skipped because less than a
+        // second is left, a node whose heartbeats are merely slow would lose its address.
         let coarse = self.term.as_ref().is_some_and(|term| term.hold < COARSE);
         let least = u64::from(coarse && left > 0);
-        // A group of an earlier term may still be bound while its processes die. Its addresses must not come back.
+        // A group from an earlier term may still be bound while its processes die. Its addresses must not be
+        // renewed.
         let current = self.term.map(|term| term.number);
         for group in self.groups.iter_mut().filter(|group| when == When::End || Some(group.term) == current) {
             for message in group.messages.iter_mut().filter(|message| message.when == when) {
@@ -164,7 +177,7 @@ impl Lease {
         }
     }
 
-    /// SIGKILL to everything of all groups. False: of some only the entries of the table are known.
+    /// Kills the cgroup of every bound group. Returns false if a group has no cgroup or the write failed.
     fn kill(&mut self) -> bool {
         let mut all = true;
         for group in &mut self.groups {
@@ -173,7 +186,7 @@ impl Lease {
         all
     }
 
-    /// Once without harm what has to go fast when it is needed, so that it is in memory then.
+    /// Runs the expiry code once on a dummy group, so that its pages are in memory when it has to be fast.
     fn rehearse(&mut self) {
         let Ok(null) = File::options().read(true).write(true).open("/dev/null") else { return };
         let Ok(events) = null.try_clone() else { return };
@@ -186,10 +199,12 @@ impl Lease {
         self.groups = groups;
     }
 
-    /// Everything that is only needed while something is bound.
+    /// Releases the locked memory, the real-time priority and the watchdog, which are needed only while a
+    /// group is bound.
     fn relax(&mut self) {
         self.means.give_back();
-        // One that cannot be stopped is fed as long as the keeper lives: nothing runs that has no right to.
+        // A watchdog that cannot be disabled is kept and fed while the keeper runs. That is safe, because no
+        // group is running.
         if let Some(watchdog) = self.watchdog.take_if(|watchdog| !watchdog.is_endless()) {
             watchdog.close();
         }
@@ -197,17 +212,17 @@ impl Lease {
 }
 
 impl Group {
-    /// Is this a name of the table that belongs to it?
+    /// Returns whether the table entry with this name belongs to the group.
     fn has(&self, name: &[u8]) -> bool {
         let rest = name.strip_prefix(self.name.as_slice());
         rest.is_some_and(|rest| matches!(rest.first(), None | Some(&(b'/' | HELPER))))
     }
 }
 
-// ---- orders -------------------------------------------------------------------------------------------------------
+// ---- requests ----
 
 impl Keeper {
-    /// See [`crate::wire::Order::Begin`]. `Err`: nonsense.
+    /// Handles [`crate::wire::Order::Begin`]. Fails if the request is invalid.
     pub fn begin_term(&mut self, number: u64, hold: u64) -> Result<(), ()> {
         if !(1..=MAX_HOLD).contains(&hold) || number == 0 || matches!(self.daemon.life, Life::Program) {
             return Err(());
@@ -253,7 +268,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// See [`crate::wire::Order::Bind`]. `Err`: nonsense.
+    /// Handles [`crate::wire::Order::Bind`]. Fails if too many groups are bound.
     pub fn bind_group(
         &mut self,
         name: &[u8],
@@ -290,7 +305,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// See [`crate::wire::Order::Arm`].
+    /// Handles [`crate::wire::Order::Arm`], which sets the lease deadline.
     pub fn arm(&mut self, number: u64, arming: u64, deadline: u64) {
         self.lease.changed = true;
         let Some(term) = self.lease.term.filter(|term| term.number == number && term.fired.is_none()) else {
@@ -309,7 +324,7 @@ impl Keeper {
         self.lease.send(When::Arm, deadline.saturating_sub(clocks::boot()));
     }
 
-    /// See [`crate::wire::Order::Unbind`].
+    /// Handles [`crate::wire::Order::Unbind`].
     pub fn unbind_group(&mut self, name: &[u8]) {
         self.lease.changed = true;
         self.lease.groups.retain(|group| group.name != name);
@@ -318,7 +333,7 @@ impl Keeper {
         }
     }
 
-    /// See [`crate::wire::Order::EndTerm`].
+    /// Handles [`crate::wire::Order::EndTerm`].
     pub fn end_term(&mut self, number: u64) {
         self.lease.changed = true;
         if self.lease.term.is_some_and(|term| term.number == number && term.fired.is_none()) {
@@ -326,7 +341,7 @@ impl Keeper {
         }
     }
 
-    /// See [`crate::wire::Order::Watchdog`]. `Err`: nonsense.
+    /// Handles [`crate::wire::Order::Watchdog`]. Fails if the timeout is invalid.
     pub fn feed_watchdog(&mut self, device: OwnedFd, timeout: u32) -> Result<(), ()> {
         self.lease.changed = true;
         let watchdog = Watchdog::new(device, timeout, Path::new(watchdog::SYSFS)).ok_or(())?;
@@ -337,10 +352,11 @@ impl Keeper {
     }
 }
 
-// ---- the clock ----------------------------------------------------------------------------------------------------
+// ---- expiry ----
 
 impl Keeper {
-    /// Looks at the clock: the first thing at every wake-up, before every message and before every start.
+    /// Expires the lease if its deadline has passed, taking wall clock jumps into account. Runs first at
+    /// every wake-up, and before every message and every start.
     pub fn look_at_deadline(&mut self) {
         let Some(deadline) = self.lease.deadline() else { return };
         let Some(clocks) = &mut self.lease.clocks else { return };
@@ -348,7 +364,7 @@ impl Keeper {
         let nearer = deadline.saturating_sub(jump);
         let by = jump + self.lease.term.map_or(0, |term| term.nearer);
         if now >= nearer {
-            // Without the jumps it would still lie ahead.
+            // Blame the clock jumps only if the deadline would not have passed without them.
             self.lease.ahead = if now < nearer + by { by } else { 0 };
             self.fire();
         } else if jump > 0 {
@@ -359,19 +375,19 @@ impl Keeper {
         }
     }
 
-    /// One of the timers has gone off; what that means has been looked at already.
+    /// Clears the timerfds after one has fired. [`Keeper::enforce_lease`] has already acted on the time.
     pub fn timers(&mut self) {
         if let Some(clocks) = &self.lease.clocks {
             clocks.quiet();
         }
     }
 
-    /// When the watchdog is to be fed next, in nanoseconds of `sys::now`.
+    /// Returns when the watchdog is next due to be fed, in the nanoseconds of `sys::now`.
     pub fn watchdog_due(&self) -> Option<u64> {
         self.lease.watchdog.as_ref().map(Watchdog::due)
     }
 
-    /// Feeds the watchdog, unless something may run that has no right to.
+    /// Feeds the watchdog, unless a process may be running without a valid lease.
     pub fn feed(&mut self, now: u64) {
         let safe = self.lease.deadline().is_some() || self.is_everything_gone();
         if let Some(watchdog) = &mut self.lease.watchdog {
@@ -379,7 +395,7 @@ impl Keeper {
         }
     }
 
-    /// Nothing of any bound group is left.
+    /// Returns whether no process of any bound group is left.
     fn is_everything_gone(&self) -> bool {
         self.lease.groups.iter().all(|group| match &group.files {
             Some((_, events)) => is_empty(events),
@@ -387,10 +403,10 @@ impl Keeper {
         })
     }
 
-    /// The term is over: everything of it is killed.
+    /// Ends the term: kills all bound groups and sends their expiry messages.
     fn fire(&mut self) {
-        // Main processes first, each by itself: the files of control groups have a lock that others on the machine hold for
-        // tens of milliseconds while they move processes about.
+        // Signal the main processes directly first. Writing to a cgroup file takes a lock that other programs
+        // can hold for tens of milliseconds while they move processes.
         self.kill_entries();
         let all = self.lease.kill();
         let killed = clocks::boot();
@@ -400,7 +416,7 @@ impl Keeper {
         if let Some(term) = &mut self.lease.term {
             term.fired = Some(at);
         }
-        // From here on nothing is urgent.
+        // The remaining steps are not urgent.
         if !all {
             self.kill_marked();
         }
@@ -414,7 +430,8 @@ impl Keeper {
         }
     }
 
-    /// Every entry of every bound group, whether there are control groups or not.
+    /// Kills every table entry of every bound group, along with its process group. Does not depend on
+    /// cgroups.
     fn kill_entries(&self) {
         for (_, entry) in self.table.iter().filter(|(_, entry)| entry.lives()) {
             if self.lease.groups.iter().any(|group| group.has(entry.name())) {
@@ -424,7 +441,8 @@ impl Keeper {
         }
     }
 
-    /// Without control groups: what has left its process group is known by its session, its parents and its environment.
+    /// Kills the remaining processes of groups that have no cgroup. A process that has left its process group
+    /// is found by its session, its ancestors or its environment marker.
     fn kill_marked(&self) {
         let marks = self.lease.groups.iter().filter(|group| group.files.is_none());
         let marks: Vec<Vec<u8>> =
@@ -433,7 +451,7 @@ impl Keeper {
             return;
         }
         let bound = |name: &[u8]| self.lease.groups.iter().any(|g| g.files.is_none() && g.has(name));
-        // Killed a moment ago, and not reaped yet: their numbers are still theirs.
+        // These processes were just killed but are not reaped yet, so their PIDs cannot have been reused.
         let mains = self.table.iter().filter(|(_, entry)| entry.lives() && bound(entry.name()));
         let leaders: Vec<i32> = mains.map(|(_, entry)| entry.pid).filter(|pid| *pid > 1).collect();
         for _ in 0..LOOKS {
@@ -445,7 +463,7 @@ impl Keeper {
         }
     }
 
-    /// The keeper ends, and what it guarded has ended before it.
+    /// Disables the watchdog when the keeper exits, provided that all bound groups are empty.
     pub fn leave_lease(&mut self) {
         if self.is_everything_gone() {
             self.lease.relax();
@@ -460,7 +478,7 @@ impl Keeper {
     }
 }
 
-/// Nothing but zombies, as `cgroup.events` says; a directory that is gone is empty.
+/// Returns whether `cgroup.events` shows no live processes. A cgroup that was removed counts as empty.
 fn is_empty(events: &File) -> bool {
     let mut text = [0u8; 128];
     // SAFETY: writes into `text`.
@@ -469,22 +487,24 @@ fn is_empty(events: &File) -> bool {
     !text.windows(11).any(|piece| piece == b"populated 1")
 }
 
-// ---- handed on to another image -----------------------------------------------------------------------------------
+// ---- handover in an upgrade ----
 
-/// What the next image has to know: a term, then groups, each with its two files if it has them.
+/// One part of the lease state that is handed to the new binary. The term comes first, then the groups, then
+/// the watchdog.
 pub(crate) enum Piece<'a> {
-    /// Five numbers.
+    /// The term's number, lease time, deadline, last `Arm` number and expiry time.
     Term([u64; 5]),
-    /// Its name, its term, its files.
+    /// A group's name, term and cgroup files.
     Group(&'a [u8], u64, Option<[RawFd; 2]>),
-    /// Messages of the group before.
+    /// The netlink messages of the preceding group.
     Messages(&'a [u8]),
     /// The watchdog device and its timeout.
     Watchdog(RawFd, u32),
 }
 
 impl Lease {
-    /// Everything there is to hand on, in order. What the next image takes for itself is given back.
+    /// Passes the lease state to `put`, item by item. First releases the locked memory and the real-time
+    /// priority, which the new binary acquires for itself.
     pub fn hand_on(&mut self, mut put: impl FnMut(Piece)) {
         self.means.give_back();
         let Some(term) = self.term else { return };
@@ -500,7 +520,7 @@ impl Lease {
         }
     }
 
-    /// The other image was not executed: everything is as before.
+    /// Undoes [`Lease::hand_over`] after the exec has failed.
     pub fn take_back(&mut self) {
         if !self.groups.is_empty() {
             self.means.take();
@@ -508,18 +528,18 @@ impl Lease {
     }
 }
 
-/// A lease on its way from the image before.
+/// The lease state received from the previous binary.
 #[derive(Default)]
 pub(crate) struct Handed {
-    /// As in [`Piece::Term`].
+    /// The values of [`HandoverItem::Term`].
     pub term: Option<[u64; 5]>,
-    /// Name, term, files, messages.
+    /// The bound groups.
     pub groups: Vec<HandedGroup>,
-    /// Device and timeout.
+    /// The watchdog device and its timeout.
     pub watchdog: Option<(OwnedFd, u32)>,
 }
 
-/// See [`Piece::Group`].
+/// A bound group received from the previous binary.
 pub(crate) struct HandedGroup {
     pub name: Vec<u8>,
     pub term: u64,
@@ -528,7 +548,7 @@ pub(crate) struct HandedGroup {
 }
 
 impl Handed {
-    /// All descriptors.
+    /// Returns all descriptors that were handed over.
     pub fn descriptors(&mut self) -> impl Iterator<Item = &mut OwnedFd> {
         let groups = self.groups.iter_mut().flat_map(|group| &mut group.files);
         groups.chain(self.watchdog.as_mut().map(|(fd, _)| fd))
@@ -536,7 +556,7 @@ impl Handed {
 }
 
 impl Keeper {
-    /// Goes on where the image before was; the first thing it does is to look at the clock.
+    /// Restores the lease after an upgrade, and checks the deadline immediately.
     pub fn take_lease(&mut self, handed: Handed) {
         let Some([number, hold, deadline, armed, fired]) = handed.term else { return };
         let some = |at: u64| Some(at).filter(|&at| at > 0);
@@ -553,7 +573,7 @@ impl Keeper {
             self.lease.watchdog = Watchdog::new(device, timeout, Path::new(watchdog::SYSFS));
         }
         if self.watch_clocks().is_err() {
-            // Nobody would notice the deadline.
+            // Without timers the deadline cannot be enforced, so expire the lease now.
             return self.fire();
         }
         self.remember_jumps(hold);

@@ -1,43 +1,48 @@
-//! The keeper: the one small process that is the parent of every service, and of the daemon that thinks about
-//! them.
+//! The keeper: a small process that is the parent of every service and of the daemon that supervises them.
 //!
 //! ```text
 //!  shell | systemd | container
-//!     └─ keeper     one thread, no look-ups, decides nothing; PID 1 or sub-reaper
-//!          ├─ daemon    may crash, hang, be killed: it is started again and told what is there
-//!          └─ services  do not notice
+//!     └─ keeper     one thread, no look-ups, no decisions; PID 1 or a subreaper
+//!          ├─ daemon    may crash, hang or be killed; it is restarted and sent a snapshot
+//!          └─ services  keep running while the daemon is down
 //! ```
 //!
-//! | file | what |
+//! | Module | Purpose |
 //! |---|---|
-//! | [`wire`] | what the two say to each other |
-//! | [`image`] | everything a start executes, laid out by the daemon |
-//! | `keeper` | the loop: what is done at each wake-up |
-//! | `orders` | what the daemon wants, carried out |
-//! | `channel` | messages in, reports out |
-//! | `children` | starts and ends |
-//! | `hosted` | the keeper of a program that has woodward as a library |
-//! | `daemon` | the daemon's life; what happens when it is dead, hangs or talks nonsense |
-//! | `table` | one entry for each name |
-//! | [`init`] | one command instead of a daemon; [`first`]: before `main`; `strays`: processes nobody minds |
-//! | `held_descriptors` | descriptors that outlive the daemon: listening sockets |
-//! | `saved_table`, `foreign` | the table as a file; what a keeper that was killed has left behind |
-//! | `state_directory` | that directory, when somebody removes it |
-//! | `lease` | the right to run of failover groups: a deadline, and what happens when it has passed |
+//! | [`wire`] | The protocol between the keeper and the daemon |
+//! | [`image`] | The encoded program, arguments and settings of a process to start |
+//! | `keeper` | The event loop |
+//! | `requests` | Carries out the daemon's requests |
+//! | `channel` | Receives messages and composes reports |
+//! | `children` | Starts and reaps child processes |
+//! | `hosted` | The keeper of a program that embeds woodward as a library |
+//! | `daemon` | Restarts the daemon, detects hangs, and handles shutdown |
+//! | `table` | The process table, with one entry per name |
+//! | [`init`] | Runs a single command instead of a daemon |
+//! | [`first`] | Blocks signals before `main` |
+//! | `descendants` | Finds and signals all processes below this one |
+//! | `held_descriptors` | Keeps listening sockets open across daemon restarts |
+//! | `saved_table` | Mirrors the process table to a file |
+//! | `adoption` | Adopts the processes of a keeper that was killed |
+//! | `state_directory` | Recreates the state directory if it is deleted |
+//! | `lease` | Kills failover groups when the node's lease expires |
 //! | `systemd` | systemd's fd store and watchdog |
-//! | `sweep` | the end of what nobody serves |
-//! | `replace` | another file takes over in the same process |
-//! | `start`, `child` | from an image to a process, and what happens in the child |
-//! | [`drain`] | log pipes while the daemon is away |
-//! | `setup` | lock, limits, signals, before the loop begins |
-//! | [`rights`] | what this process may do, whoever it is |
-//! | `sys` | system calls |
+//! | `sweep` | Stops processes that no longer have a keeper |
+//! | `replace` | Executes a new binary in the same process, for an upgrade |
+//! | `start`, `child` | Turn an image into a process: the parent's side and the child's side |
+//! | [`drain`] | Drains the log pipes while the daemon is down |
+//! | `setup` | Sets up the lock, limits and signals before the loop begins |
+//! | [`rights`] | Probes the privileges of this process |
+//! | `sys` | System call wrappers |
 //!
-//! Conditions on all of it: it never waits for an exec, a disk or the daemon; what a start costs does not
-//! depend on how much it holds; an end stays in the table until the daemon has acknowledged it; nothing the
-//! daemon sends can harm it.
+//! These rules apply to the whole crate:
+//!
+//! * The keeper never waits for an exec, a disk or the daemon.
+//! * The cost of a start does not depend on how many processes and descriptors the keeper has.
+//! * An exit status stays in the table until the daemon has acknowledged it.
+//! * No message from the daemon can harm the keeper.
 
-// They panic where nothing can be written, on a full disk say, and a keeper or a gate must not.
+// The print macros panic if the write fails, for example on a full disk. A keeper or a gate must not panic.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
 mod channel;
@@ -80,18 +85,18 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
-/// What the keeper process has to know. It reads no file and no environment.
+/// The configuration of the keeper process. The keeper reads no configuration file of its own.
 pub struct Config {
-    /// Program and arguments of the daemon. It finds its channel at descriptor [`CHANNEL`].
+    /// The daemon's program and arguments. The daemon inherits its channel as descriptor [`CHANNEL`].
     pub daemon: Vec<CString>,
-    /// State directory, must exist; locked as long as the keeper lives.
+    /// The state directory. It must exist, and it stays locked while the keeper runs.
     pub state: PathBuf,
-    /// The value of `NOTIFY_SOCKET`, if whoever started woodward wants to be told.
+    /// The value of `NOTIFY_SOCKET`, if the service manager expects sd_notify messages.
     pub notify: Option<String>,
-    /// Be an init: pass every signal on to the daemon, and tell whoever is left before the end. As PID 1 it
-    /// must be one.
+    /// Whether to act as an init: forward every signal to the daemon, and send SIGTERM to all remaining
+    /// processes before exiting. Must be set when running as PID 1.
     pub init: bool,
-    /// Finds processes a former keeper was killed over before it could note them.
+    /// Finds processes that a previous keeper had started but not yet recorded when it was killed.
     pub members: Members,
 }
 
@@ -105,17 +110,22 @@ pub use sweep::sweep;
 
 use replace::Handed;
 
-/// Where the daemon finds its channel.
+/// The descriptor number at which the daemon inherits its channel to the keeper.
 pub const CHANNEL: i32 = 3;
 
-/// The exit code for *try again*: the state directory is taken, or the services had to be stopped without the
-/// daemon.
+/// The exit code for a temporary failure (`EX_TEMPFAIL`): the state directory is in use, or the keeper had to
+/// stop the services without the daemon.
 pub const TRY_AGAIN: u8 = 75;
 
-/// Runs the daemon and everything it asks for until it is told to end. Call it first thing in `main`, with
-/// one thread. Returns the exit code; [`TRY_AGAIN`] if another keeper has the state directory (told on
-/// standard error with its process id) or services had to be stopped without the daemon; 1 if the keeper
-/// cannot be set up (told on standard error).
+/// Runs the daemon and the processes that it requests, until shutdown. Call this at the start of `main`,
+/// while the process has only one thread.
+///
+/// Returns the exit code:
+///
+/// * the code that the daemon requested;
+/// * [`TRY_AGAIN`] if another keeper has locked the state directory (its PID is printed to standard error),
+///   or if the services had to be stopped without the daemon;
+/// * 1 if the keeper cannot be set up (the error is printed to standard error).
 pub fn run(config: Config) -> u8 {
     let at = config.state.display();
     let state = match setup::lock(&config.state) {
@@ -134,15 +144,17 @@ pub fn run(config: Config) -> u8 {
     serve(&config, state, None)
 }
 
-/// Goes on in place of another file that this process has executed until now ([`wire::Order::Replace`]); `None`:
-/// there was none. Call it first thing in `main`, with one thread. Returns the exit code as [`run`].
+/// Resumes the keeper after this process has executed a new binary ([`wire::Order::Replace`]). Call this at
+/// the start of `main`, while the process has only one thread.
+///
+/// Returns the same exit codes as [`run`], or `None` if this process did not replace a keeper.
 pub fn resume(members: Members) -> Option<u8> {
     let (config, lock, handed) = replace::handed(members)?;
     Some(serve(&config, lock, Some(handed)))
 }
 
-/// How many processes are noted in the table of this state directory, whoever may be its keeper. Fails if there is
-/// none of this boot, or in another [`LANGUAGE`].
+/// Counts the processes in the saved table of this state directory, even while another keeper is using it.
+/// Fails if there is no table from this boot, or if the table has a different format ([`LANGUAGE`]).
 pub fn look(state: &Path) -> io::Result<usize> {
     saved_table::look(state).map(|marks| marks.len())
 }
@@ -161,14 +173,16 @@ fn serve(config: &Config, lock: File, handed: Option<Handed>) -> u8 {
     }
 }
 
-/// A channel: the daemon's end, the keeper's end.
+/// Creates a channel and returns the daemon's end and the keeper's end.
 pub fn channel() -> io::Result<(OwnedFd, OwnedFd)> {
     sys::channel()
 }
 
-/// A keeper as a thread of this program, where it cannot have one as a process ([`host()`]): returns the daemon's end of the channel. It knows its
-/// own children only, reaps no others, and stops its services when the channel is closed: SIGTERM, ten
-/// seconds, SIGKILL.
+/// Starts a keeper as a thread of this program and returns the daemon's end of the channel. This is the
+/// fallback where a keeper process ([`host()`]) is not possible.
+///
+/// The thread reaps only the children that it started. When the channel is closed, it sends SIGTERM to its
+/// services, and SIGKILL ten seconds later.
 pub fn thread() -> io::Result<OwnedFd> {
     let (ours, theirs) = sys::channel()?;
     let (ready, started) = std::sync::mpsc::channel();
@@ -183,6 +197,6 @@ pub fn thread() -> io::Result<OwnedFd> {
             }
         };
     })?;
-    started.recv().unwrap_or_else(|_| Err(io::Error::other("the keeper's thread is gone")))?;
+    started.recv().unwrap_or_else(|_| Err(io::Error::other("the keeper thread has exited")))?;
     Ok(theirs)
 }

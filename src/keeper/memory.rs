@@ -1,11 +1,14 @@
-//! What this process needs no longer goes back to the kernel: it lives for months, mostly asleep.
+//! Returns unused memory to the kernel, since this process runs for months and is mostly asleep.
 
 use std::ffi::CStr;
 
 use crate::sys::raw;
 
-/// Before a long sleep: what is free in heap and stack, and the code and constants of this program, go back to the kernel. What is
-/// needed again comes from the page cache; most of it was needed only to begin.
+/// Releases free heap and stack pages, and the pages that hold code and constants. Call this before a long
+/// sleep.
+///
+/// Most of the code is needed only at startup. Pages that are needed again are mapped back in from the page
+/// cache.
 pub fn trim_memory() {
     #[cfg(target_env = "gnu")]
     {
@@ -16,47 +19,50 @@ pub fn trim_memory() {
     Text::find().give_back();
 }
 
-/// What this program and its libraries have in memory and never write: code, constants, tables for the unwinder.
+/// The address ranges of the read-only segments of this program and its libraries: code, constants and unwind
+/// tables.
 pub(crate) struct Text(Vec<(usize, usize)>);
 
 impl Text {
     pub fn find() -> Text {
         let mut ranges = Vec::new();
-        // SAFETY: `note` gets what it expects, and is not called any more when this returns.
+        // SAFETY: the callback receives the vector type that it expects, and is not called after this
+        // returns.
         unsafe { libc::dl_iterate_phdr(Some(note), (&raw mut ranges).cast()) };
         Text(ranges)
     }
 
-    /// Gives its pages back; what is needed again comes from the page cache. As nobody writes there, nothing is lost.
-    /// Inlined, and without libc: what runs after it is in memory again.
+    /// Releases the pages. They are never written, so they can be mapped back in from the page cache.
+    ///
+    /// This is inlined and avoids libc, because any code that runs afterwards is paged in again.
     #[inline(always)]
     pub fn give_back(&self) {
         for &(from, to) in &self.0 {
-            // SAFETY: a mapping of this process, unwritable and of a file.
+            // SAFETY: the range is a read-only file mapping of this process.
             unsafe { raw(libc::SYS_madvise, [from, to - from, libc::MADV_DONTNEED as usize, 0, 0]) };
         }
     }
 }
 
-/// Notes the segments of a program or library that were loaded to be read only. What the loader writes before it makes that
-/// unwritable, too, is in a segment that is to be written.
+/// Collects the read-only segments of one loaded program or library. Data that the loader writes and then
+/// protects (RELRO) is in a writable segment, so it is not included.
 ///
 /// # Safety
-/// For `dl_iterate_phdr`, with a vector of such ranges.
+/// Must be called by `dl_iterate_phdr`, with `ranges` pointing to a `Vec<(usize, usize)>`.
 unsafe extern "C" fn note(
     object: *mut libc::dl_phdr_info,
     _: usize,
     ranges: *mut libc::c_void,
 ) -> libc::c_int {
-    // SAFETY: the caller's two, valid for this call.
+    // SAFETY: the caller passes pointers that are valid during this call.
     let (object, ranges) = unsafe { (&*object, &mut *ranges.cast::<Vec<(usize, usize)>>()) };
-    // SAFETY: a string of the loader, or nothing.
+    // SAFETY: a non-null name is a C string owned by the loader.
     let name = (!object.dlpi_name.is_null()).then(|| unsafe { CStr::from_ptr(object.dlpi_name) });
-    // The kernel's own is of no file. The program itself often has no name.
+    // Skip the vDSO, which has no backing file. An empty name is fine: the program itself often has none.
     if object.dlpi_phdr.is_null() || name.is_some_and(|name| name.to_bytes().starts_with(b"linux-")) {
         return 0;
     }
-    // SAFETY: the program's headers, as long as it is loaded.
+    // SAFETY: the program headers stay valid while the object is loaded.
     let headers = unsafe { std::slice::from_raw_parts(object.dlpi_phdr, object.dlpi_phnum as usize) };
     let page = page();
     for header in headers.iter().filter(|h| h.p_type == libc::PT_LOAD && h.p_flags & libc::PF_W == 0) {
@@ -67,9 +73,9 @@ unsafe extern "C" fn note(
     0
 }
 
-/// Gives back what the stack of the first thread has once needed and needs no more.
+/// Releases the part of the main thread's stack that is no longer in use.
 pub(crate) fn give_back_stack() {
-    /// Left to whoever runs now, and to those whom it calls.
+    /// The bytes that are kept for this function and the functions that it calls.
     const MARGIN: usize = 16 << 10;
     let maps = std::fs::read_to_string("/proc/self/maps").unwrap_or_default();
     let stack = maps.lines().find(|line| line.ends_with("[stack]")).and_then(|line| {
@@ -80,13 +86,13 @@ pub(crate) fn give_back_stack() {
     if let Some(stack) = stack.filter(|stack| stack.contains(&here)) {
         let unused = (here - stack.start).saturating_sub(MARGIN);
         let unused = unused - unused % page();
-        // SAFETY: it lies below everything that is on the stack.
+        // SAFETY: the range is below every live stack frame.
         unsafe { raw(libc::SYS_madvise, [stack.start, unused, libc::MADV_DONTNEED as usize, 0, 0]) };
     }
 }
 
 fn page() -> usize {
-    // SAFETY: plain call.
+    // SAFETY: the call takes no pointers.
     usize::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).unwrap_or(4 << 10)
 }
 
@@ -97,7 +103,7 @@ mod tests {
     use super::*;
 
     static CONSTANT: [u64; 8] = [7; 8];
-    /// The loader writes where it points to.
+    /// The loader relocates this pointer, so its page is written to.
     static POINTER: &[u64; 8] = &CONSTANT;
     static WRITTEN: AtomicU64 = AtomicU64::new(1);
 

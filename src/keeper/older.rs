@@ -1,6 +1,8 @@
-//! What an older kernel, or a container engine that forbids what it does not know, answers: for tests.
+//! Test helper that simulates an older kernel, or a container runtime that blocks system calls that it does
+//! not know.
 
-/// Does `what` on a thread for which these system calls fail with these errors, and for what it starts.
+/// Runs `body` on a thread where each system call in `refused` fails with the given errno. Processes that the
+/// thread starts inherit the restriction.
 pub(crate) fn kernel<T: Send>(refused: &[(libc::c_long, i32)], what: impl FnOnce() -> T + Send) -> T {
     const LOAD: u16 = 0x20;
     const JUMP_EQUAL: u16 = 0x15;
@@ -16,7 +18,7 @@ pub(crate) fn kernel<T: Send>(refused: &[(libc::c_long, i32)], what: impl FnOnce
     filter.push(step(RETURN, 0, libc::SECCOMP_RET_ALLOW));
     let changed = move || {
         let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
-        // SAFETY: reads `program` and what it points to; a filter holds for the thread that asks for it.
+        // SAFETY: the call only reads `program` and its instructions. The filter applies only to this thread.
         let refuses = unsafe {
             libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0);
             libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &raw const program)

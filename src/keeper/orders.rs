@@ -1,6 +1,7 @@
-//! What the daemon wants: messages read, their orders carried out one by one.
+//! Reads messages from the daemon and carries out their requests in order.
 //!
-//! The clock is looked at before every message: what was sent before the deadline and is read after it comes too late.
+//! The lease deadline is checked before every message. A renewal that was sent before the deadline but is
+//! read after it comes too late.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -16,18 +17,18 @@ use crate::sys;
 use crate::table::{Image, State};
 use crate::wire::{Malformed, Order, Records};
 
-/// Time the daemon has to end after it has said its last word.
+/// How long the daemon has to exit after its `Exit` request.
 const LAST_WORD: u64 = 5 * SECOND;
-/// What a start fails with when there are no descriptors left for what belongs to it.
+/// The failure of a start whose descriptors could not be received, because the keeper ran out of descriptors.
 const NO_DESCRIPTORS: Failure = Failure { step: crate::image::Step::Prepare, errno: libc::EMFILE };
 
 impl Keeper {
-    /// Takes up a channel to a daemon that has still to hear everything.
+    /// Starts using a channel to a new daemon, which first receives the snapshot.
     pub fn open(&mut self, fd: OwnedFd) -> std::io::Result<()> {
         self.epoll.add(fd.as_raw_fd(), libc::EPOLLIN, CHANNEL_EVENT)?;
         let stops = self.shutdown.stage != Stop::No;
         if stops {
-            // Of all that ask for it one: the second kills.
+            // Forward only one stop signal, because the daemon would kill the services on a second one.
             self.daemon.signals = self.daemon.signals & !STOPPING | 1 << (libc::SIGTERM - 1);
         }
         self.daemon.channel = Some(Channel {
@@ -43,7 +44,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Reads up to `most` messages.
+    /// Reads and handles up to `limit` messages.
     pub fn receive(&mut self, now: u64, most: usize) {
         for _ in 0..most {
             self.look_at_deadline();
@@ -70,7 +71,7 @@ impl Keeper {
         }
     }
 
-    /// The other side talks nonsense or no longer at all.
+    /// Closes the channel because the peer has disconnected or sent an invalid message.
     fn hang_up(&mut self, end: End, now: u64) {
         self.close_channel();
         match (&self.daemon.life, end) {
@@ -94,7 +95,8 @@ impl Keeper {
         self.read_logs();
     }
 
-    /// Carries out the orders of a message. `lost`: the keeper had no numbers free for its descriptors.
+    /// Carries out the requests in a message. `lost` means that the keeper had no free numbers for some of
+    /// the message's descriptors.
     fn obey(&mut self, message: &[u8], descriptors: Vec<OwnedFd>, lost: bool, now: u64) -> Result<(), ()> {
         self.daemon.silence = None;
         if let Stop::Told { silent, .. } = &mut self.shutdown.stage {
@@ -109,7 +111,8 @@ impl Keeper {
             if descriptors.len() >= count {
                 self.carry_out(order, &mut descriptors, now)?;
             } else if lost {
-                // They come in order: what is left belongs to this one, and nothing to those behind it.
+                // Descriptors arrive in order. Any that are left belong to this request, so later requests
+                // get none.
                 descriptors = Vec::new().into_iter();
                 self.miss(order)?;
             } else {
@@ -119,7 +122,8 @@ impl Keeper {
         if lost || descriptors.len() == 0 { Ok(()) } else { Err(()) }
     }
 
-    /// One order; as many descriptors are there as it needs. `Err`: it makes no sense.
+    /// Carries out one request. `descriptors` holds as many as the request needs. Fails if the request is
+    /// invalid.
     fn carry_out(
         &mut self,
         order: Order,
@@ -154,7 +158,7 @@ impl Keeper {
                 }
                 (entry.generation, entry.pid) = (generation, 0);
                 if entry.image.is_none() {
-                    // Its definition was missed.
+                    // The slot has no image, because the descriptors of its definition were lost.
                     self.table.set(slot, State::Failed(NO_DESCRIPTORS));
                     return Ok(());
                 }
@@ -183,7 +187,7 @@ impl Keeper {
                 }
             }
             Order::Undefine { slot } => {
-                // One that waits for its turn still needs it.
+                // A queued start still needs the definition.
                 if let Some(entry) = self.table.get_mut(slot).filter(|entry| entry.state() != State::Waiting)
                 {
                     (entry.image, entry.output) = (None, None);
@@ -224,7 +228,8 @@ impl Keeper {
             }
             Order::Notify { text } => {
                 if text.split(|&byte| byte == b'\n').any(|line| line == b"READY=1") {
-                    // All has been started, and weeks may pass; but the last orders of the start are still on their way.
+                    // Startup is complete, so memory can be released. Wait a second, because the last startup
+                    // requests are still in transit.
                     self.trim = Some(now + SECOND);
                 }
                 if let Some(listener) = &mut self.listener {
@@ -249,7 +254,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// An order whose descriptors did not arrive.
+    /// Handles a request whose descriptors did not arrive.
     fn miss(&mut self, order: Order) -> Result<(), ()> {
         match order {
             Order::Define { slot, name, .. } | Order::DefineOnce { slot, name, .. } => {

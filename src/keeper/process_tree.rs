@@ -1,14 +1,14 @@
-//! Who belongs to a service where there is no control group to tell: found by what a program cannot overwrite.
+//! Finds the processes of a service when cgroups are not available.
 //!
-//! A program that sets its title (nginx, redis, postgres) writes over its environment, and with it over the mark that
-//! every process of a service begins with. Its session and its parents stay what they are:
+//! Every process of a service inherits a marker variable. But a program that sets its process title (nginx,
+//! redis, postgres) overwrites its environment, and the marker with it. So sessions and parents are used too:
 //!
-//! * every service begins a session of its own, led by its main process, whose number is nobody else's as long as
-//!   somebody is in that session;
-//! * whoever was started by one that belongs to it belongs to it, too, and so does everybody in the same session.
+//! * Every service starts in its own session, led by its main process. That PID is not reused while the
+//!   session has members.
+//! * The children of a service's process belong to the service, and so do all processes in the same session.
 //!
-//! Weaker than a control group all the same: who has left its session, lost its parent and overwritten its environment
-//! is not found.
+//! This is weaker than a cgroup. A process that has left its session, lost its parent and overwritten its
+//! environment is not found.
 
 use std::collections::{HashMap, HashSet};
 use std::fs;
@@ -20,22 +20,22 @@ use crate::foreign::Stat;
 use crate::saved_table::{self, Stage};
 use crate::{setup, sys};
 
-/// Milliseconds that a program may take to be executed before its process counts as one without an environment.
+/// How long to wait for an exec to finish before assuming that a process has no environment, in milliseconds.
 const EXECUTION: usize = 50;
 
-/// A main process that a keeper has noted in its state directory and that lives.
+/// A running process that a keeper has recorded in its state directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Noted {
-    /// The path of its child.
+    /// The path of the service.
     pub name: String,
-    /// Its generation.
+    /// The generation that the process belongs to.
     pub generation: u64,
-    /// Its number.
+    /// The process ID.
     pub pid: i32,
 }
 
-/// The processes noted in this state directory that live, whoever may be its keeper; each is proved to be the one that was
-/// noted. None if there is no table of this boot.
+/// Returns the running processes that are recorded in this state directory, whether or not a keeper is
+/// running. Each is checked against PID reuse. The result is empty if there is no table from this boot.
 pub fn noted(state: &Path) -> Vec<Noted> {
     let marks = saved_table::look(state).unwrap_or_default().into_iter();
     let alive = marks.filter(|mark| mark.stage == Stage::Alive && mark.identity.open().is_some());
@@ -49,28 +49,31 @@ pub fn noted(state: &Path) -> Vec<Noted> {
         .collect()
 }
 
-/// The keeper that has this state directory, if there is one: its process id.
+/// Returns the PID of the keeper that has locked this state directory, if there is one.
 pub fn served(state: &Path) -> Option<i32> {
     setup::locked_by(state)
 }
 
-/// Everybody who belongs to the sessions that `leaders` lead or have led, or in whose environment a variable begins with
-/// one of `marks`; zombies, this process and its parent left out.
+/// Returns the processes that are in a session created by one of `leaders`, or that have an environment
+/// variable starting with one of `marks`. Their descendants and other members of their sessions are included.
+/// Zombies, this process and its parent are not.
 pub fn process_tree(leaders: &[i32], marks: &[Vec<u8>]) -> Vec<i32> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     process_tree_among(entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()), leaders, marks)
 }
 
-/// The same among `pids` alone. Nobody else's environment is read: that waits for as long as its process is stuck in a page
-/// fault, as on a file server that is gone.
+/// Like [`process_tree`], but considers only `pids`.
+///
+/// No other process's environment is read. That read blocks while the process is stuck in a page fault, for
+/// example on an unreachable file server.
 pub(crate) fn process_tree_among(
     pids: impl Iterator<Item = i32>,
     leaders: &[i32],
     marks: &[Vec<u8>],
 ) -> Vec<i32> {
-    // SAFETY: asks only.
+    // SAFETY: the calls take no arguments.
     let (own, parent) = unsafe { (libc::getpid(), libc::getppid()) };
-    // SAFETY: asks only.
+    // SAFETY: the calls take no pointers.
     let sessions_of_ours = unsafe { [libc::getsid(0), libc::getsid(parent)] };
     let others = pids.filter(|pid| *pid > 1 && *pid != own && *pid != parent);
     let all: HashMap<i32, Stat> =
@@ -96,10 +99,13 @@ pub(crate) fn process_tree_among(
     }
 }
 
-/// What a process was started with; nothing if that may not be known. While a program is being executed it has no environment
-/// for a moment: that is waited for, but not for ever, as the exec may hang.
+/// Returns the initial environment of a process, or an empty vector if it cannot be read.
+///
+/// A process briefly has no environment during an exec. This function waits for that to pass, but only for a
+/// limited time, because the exec may hang.
 pub fn environment(pid: i32) -> Vec<u8> {
-    // In one piece if it is of a usual size: the rest may be gone with the program that it was of.
+    // Use a single read for an environment of normal size. The process might exec between two reads, and the
+    // rest would be lost.
     let read = || {
         let mut environment = vec![0; 1 << 17];
         let mut file = fs::File::open(format!("/proc/{pid}/environ"))?;
@@ -139,11 +145,12 @@ mod tests {
     use std::os::unix::process::CommandExt;
     use std::process::{Command, Stdio};
 
-    /// Leads a session as a service does; tells its child, which has a session of its own, and then itself.
+    /// Runs `script` as a session leader, like a service. Returns the child and the two PIDs that the script
+    /// prints.
     fn service(script: &str) -> (std::process::Child, Vec<i32>) {
         let mut command = Command::new("sh");
         command.args(["-c", script]).env_clear().env("PATH", "/usr/bin:/bin").stdout(Stdio::piped());
-        // SAFETY: a plain call between fork and exec.
+        // SAFETY: `setsid` is safe to call between fork and exec.
         unsafe {
             command.pre_exec(|| (libc::setsid() > 0).then_some(()).ok_or(std::io::Error::last_os_error()))
         };
@@ -157,14 +164,15 @@ mod tests {
 
     #[test]
     fn who_has_no_mark_is_found_by_session_and_parent() {
-        // `setsid` leaves the session; the shell behind it has lost its environment, as one that set its title.
+        // `setsid` leaves the session. The shell that it runs has no marker, like a process that has set its
+        // title.
         let (mut main, pids) = service("setsid sh -c 'echo $$; exec sleep 1000' & echo $$; wait");
         let leader = main.id() as i32;
         let other = *pids.iter().find(|pid| **pid != leader).expect("the child's number");
         let found = process_tree(&[leader], &[]);
         assert!(found.contains(&leader) && found.contains(&other), "{leader} {other} of {found:?}");
         assert!(!found.contains(&(std::process::id() as i32)));
-        // Its leader is gone; the session is still known by that number.
+        // The leader's PID still identifies the session after the leader has exited.
         let (mut short, pids) = service("sleep 1000 & echo $!; echo $$");
         short.wait().expect("reaped");
         let found_later = process_tree(&[short.id() as i32], &[]);
@@ -179,7 +187,7 @@ mod tests {
     fn who_is_just_being_executed_is_found_by_its_mark() {
         let mark = format!("WOODWARD_TEST_EXEC={}", std::process::id());
         let (name, value) = mark.split_once('=').expect("a variable");
-        // Executes itself again and again.
+        // The script executes itself in an endless loop.
         let script = "exec sh -c \"$0\" \"$0\"";
         let mut child =
             Command::new("sh").args(["-c", script, script]).env(name, value).spawn().expect("a shell");
@@ -187,7 +195,8 @@ mod tests {
         let is_found = |_: &usize| process_tree_among([pid].into_iter(), &[], &marks) == [pid];
         let found = (0..1000).filter(is_found).count();
         child.kill().and_then(|()| child.wait()).expect("reaped");
-        // It is just being executed in one of five looks. On a busy machine that may last longer than it is waited for.
+        // About one scan in five happens during an exec. On a busy machine a few of those execs outlast the
+        // wait.
         assert!(found >= 990, "{found}");
     }
 
@@ -199,7 +208,7 @@ mod tests {
             let mut command = Command::new("sh");
             command.args(["-c", "echo; read line"]).env(name, value);
             let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("a shell");
-            // Only a program that runs is sure to have its environment.
+            // Wait for output, because the environment is only certain to be readable once the program runs.
             let out = child.stdout.take().expect("its output");
             BufReader::new(out).read_line(&mut String::new()).expect("a line");
             child

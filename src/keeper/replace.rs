@@ -1,14 +1,18 @@
-//! The keeper replaced by another file, in the same process: its children stay its children.
+//! Upgrades the keeper by executing a new binary in the same process, so that its children remain its
+//! children.
 //!
-//! ```text
-//! daemon: trial run of the file, Replace{file}, ends ──► no start under way ──► execve(file) ──► resume: table,
-//!                                                        └─ refused: a new daemon of the old file     lock, bank, log pipes
-//! ```
+//! 1. The daemon checks the new binary in a trial run, sends a `Replace` request with it, and exits.
+//! 2. The keeper waits until no start is in progress, and executes the binary.
+//! 3. The new binary resumes from the saved table and the handover file. If the exec fails, the old keeper
+//!    starts a new daemon instead.
 //!
-//! What the next image has to know that is not in `keeper.tab` goes along in a memory file: configuration, what
-//! children inherit, and the numbers of descriptors that must not be closed meanwhile: the lock, the held descriptors, and
-//! the log pipes with their segments, so that nothing a service says before it ends is lost. Signals stay blocked, so those that
-//! come in between wait. All other descriptors are opened anew: for its own children the number is as good.
+//! The *handover file* is a memfd with the state that is not in `keeper.tab`: the configuration, the settings
+//! that children inherit, the lease, and the numbers of the descriptors that must stay open. These are the
+//! lock, the held descriptors, and the log pipes with their segments, so that no output is lost even if a
+//! service exits during the upgrade.
+//!
+//! Signals stay blocked, so any that arrive in between remain pending. All other descriptors are reopened.
+//! For the keeper's own children, the PID is enough to do that safely.
 
 use std::ffi::{CString, OsString};
 use std::fs::File;
@@ -25,47 +29,48 @@ use crate::setup::say;
 use crate::start::Inherited;
 use crate::{Config, first, sys};
 
-/// The variable that tells an image that it follows another one: number of the memory file.
+/// The environment variable that passes the handover file's descriptor number to the new binary.
 pub(crate) const VARIABLE: &str = "WOODWARD_KEEPER";
-/// First bytes of the memory file.
+/// The first bytes of the handover file.
 const MAGIC: &[u8; 8] = b"woodhan2";
-/// What is handed over, in words; an image that says the same in its trial run understands it.
+/// Names the format versions of the saved table and the handover file. A binary that prints the same string
+/// in its trial run can take over.
 pub const LANGUAGE: &str = "woodtab1 woodhand2";
-/// Time for the daemon to end, and for starts under way to come to an end.
+/// How long the daemon has to exit, and starts in progress have to finish, before the exec.
 const TIMEOUT: u64 = 5 * SECOND;
-/// Between two looks at them.
+/// The polling interval for starts in progress.
 const RETRY_DELAY: u64 = SECOND / 1000;
 
-/// What a keeper that may be replaced holds ready.
+/// The state that a keeper needs in order to be replaced.
 #[derive(Default)]
 pub(crate) struct Replace {
     config: Items,
     lock: Option<File>,
-    /// The file to execute, and until when the daemon may take to end.
+    /// The binary to execute, and the deadline for the daemon to exit.
     wanted: Option<(OwnedFd, u64)>,
 }
 
 impl Replace {
-    /// The lock of the state directory.
+    /// Returns the lock file of the state directory.
     pub fn lock(&mut self) -> Option<&mut File> {
         self.lock.as_mut()
     }
 }
 
-/// What has come over from the image before.
+/// The state received from the previous binary.
 pub(crate) struct Handed {
     pub inherited: Inherited,
     pub orphans: u64,
     pub held: Vec<(Vec<u8>, OwnedFd)>,
-    /// Log pipes: slot, pipe, segment.
+    /// The slot, pipe and segment of each log.
     pub logs: Vec<(u32, OwnedFd, OwnedFd)>,
     pub lease: lease::Handed,
 }
 
-// ---- the image that goes ------------------------------------------------------------------------------------------
+// ---- the old binary ----
 
 impl Keeper {
-    /// Makes this keeper one that can be replaced.
+    /// Stores the configuration and the lock for a later handover.
     pub fn may_be_replaced(&mut self, config: &Config, inherited: &Inherited, lock: File) {
         let mut items = Items::default();
         config.daemon.iter().for_each(|word| items.put(Tag::Daemon, 0, word.as_bytes()));
@@ -79,7 +84,7 @@ impl Keeper {
         self.replace = Replace { config: items, lock: Some(lock), wanted: None };
     }
 
-    /// The daemon is about to end for this.
+    /// Handles a `Replace` request. `file` is executed once the daemon has exited.
     pub fn replace_by(&mut self, file: OwnedFd, now: u64) {
         if self.replace.lock.is_some() && self.shutdown.stage == Stop::No && self.daemon.code.is_none() {
             self.replace.wanted = Some((file, now + TIMEOUT));
@@ -90,21 +95,21 @@ impl Keeper {
         self.replace.wanted.is_some()
     }
 
-    /// When the daemon must have ended.
+    /// Returns the deadline for the daemon to exit, if a replacement is waiting for it.
     pub fn replace_due(&self) -> Option<u64> {
         let (_, until) = self.replace.wanted.as_ref()?;
         matches!(self.daemon.life, Life::Alive { .. }).then_some(*until)
     }
 
-    /// It has not.
+    /// Kills a daemon that has not exited in time for the replacement.
     pub fn end_replaced(&mut self) {
         if let Life::Alive { pid, .. } = &self.daemon.life {
             sys::kill(*pid, libc::SIGKILL, false);
         }
     }
 
-    /// The daemon has ended: as soon as no start is under way, the other file takes over. Comes back if that is not
-    /// now, or not to be.
+    /// Executes the new binary after the daemon has exited. Returns if the exec must wait for starts in
+    /// progress, if a shutdown has begun, or if the exec fails.
     pub fn replace(&mut self, now: u64) {
         let Some((file, until)) = self.replace.wanted.take() else { return };
         let busy = !self.waiting.is_empty() || self.owners.iter().any(|owner| *owner != Owner::Nobody);
@@ -116,15 +121,16 @@ impl Keeper {
             self.daemon.life = Life::Resting { until: now + RETRY_DELAY };
             return;
         }
-        // No daemon has been told of these: blocked as they are, they wait for the image that follows.
+        // These signals have not been forwarded to a daemon. Raise them again: they are blocked, so they stay
+        // pending for the new binary.
         for signal in (1..=64).filter(|signal| self.daemon.signals >> (signal - 1) & 1 == 1) {
-            // SAFETY: plain call.
+            // SAFETY: the call takes no pointers.
             unsafe { libc::raise(signal) };
         }
         let error = self.execute(&file).err();
         self.lease.take_back();
         let why = error.map(|e| e.to_string()).unwrap_or_default();
-        say(&format!("cannot be replaced: {why}; nothing has changed"));
+        say(&format!("cannot upgrade the keeper: {why}; the current version keeps running"));
         self.start_daemon(now);
     }
 
@@ -154,7 +160,7 @@ impl Keeper {
             Piece::Messages(messages) => items.put(Tag::Messages, 0, messages),
             Piece::Watchdog(fd, timeout) => keep(&mut items, Tag::Watchdog, fd, &timeout.to_ne_bytes()),
         });
-        // SAFETY: a C string; the descriptor is new.
+        // SAFETY: the name is a valid C string, and the descriptor is new.
         let memory = sys::owned(unsafe { libc::memfd_create(c"keeper".as_ptr(), 0) })?;
         let mut memory = File::from(memory);
         memory.write_all(MAGIC)?;
@@ -172,7 +178,8 @@ impl Keeper {
             all.iter().map(|s| s.as_ptr()).chain([std::ptr::null()]).collect()
         };
         numbers.iter().for_each(|&fd| sys::close_on_exec(fd, false));
-        // SAFETY: strings and lists of them that end as they must; there is one thread.
+        // SAFETY: the strings are NUL-terminated and the arrays are null-terminated. The process has only one
+        // thread.
         unsafe {
             let (arguments, environment) = (pointers(&arguments), pointers(&environment));
             let empty = c"".as_ptr();
@@ -186,16 +193,18 @@ impl Keeper {
     }
 }
 
-// ---- the image that comes -----------------------------------------------------------------------------------------
+// ---- the new binary ----
 
-/// What the image before has left to this process; `None`: there was none.
+/// Reads the configuration, the lock and the other state that the previous binary handed over. Returns `None`
+/// if there is no valid handover.
 pub(crate) fn handed(members: Members) -> Option<(Config, File, Handed)> {
     let number: RawFd = std::env::var(VARIABLE).ok()?.parse().ok().filter(|n| *n > 2)?;
-    // SAFETY: asks only.
+    // SAFETY: the call only queries the descriptor's flags.
     if unsafe { libc::fcntl(number, libc::F_GETFD) } < 0 {
         return None;
     }
-    // SAFETY: open, and left for this process by the image before; if it is not ours, it is not closed.
+    // SAFETY: the descriptor is open, and the previous binary left it for this process. `ManuallyDrop` keeps
+    // it open if it turns out not to be a handover file.
     let mut memory = std::mem::ManuallyDrop::new(unsafe { File::from_raw_fd(number) });
     let mut bytes = Vec::new();
     memory.rewind().ok()?;
@@ -215,7 +224,7 @@ pub(crate) fn handed(members: Members) -> Option<(Config, File, Handed)> {
     };
     let (mut lock, mut pipe) = (None, None);
     for (tag, value, bytes) in items.iter() {
-        // SAFETY: left open for this process, and named once.
+        // SAFETY: the previous binary left the descriptor open, and the file lists it only once.
         let fd = || unsafe { OwnedFd::from_raw_fd(value as RawFd) };
         let text = || OsString::from_vec(bytes.to_vec());
         match Tag::from_number(tag) {
@@ -253,7 +262,7 @@ pub(crate) fn handed(members: Members) -> Option<(Config, File, Handed)> {
 }
 
 impl Handed {
-    /// Makes room below: numbers under `least` are for starts.
+    /// Moves all descriptors to `least` or above, because the starter needs the lower numbers.
     pub fn move_above(&mut self, least: RawFd) {
         let logs = self.logs.iter_mut().flat_map(|(_, pipe, segment)| [pipe, segment]);
         let held = self.held.iter_mut().map(|(_, fd)| fd).chain(logs);
@@ -266,9 +275,9 @@ fn words(bytes: &[u8]) -> Option<[u64; 5]> {
     words.iter().map(|word| u64::from_ne_bytes(*word)).collect::<Vec<_>>().try_into().ok()
 }
 
-// ---- the memory file ------------------------------------------------------------------------------------------------
+// ---- the handover file ----
 
-/// Records: tag, length, number, bytes. Unknown tags are passed over.
+/// The records of the handover file. Each has a tag, a length, a number and bytes. Unknown tags are skipped.
 #[derive(Default)]
 struct Items(Vec<u8>);
 

@@ -1,35 +1,39 @@
-//! What this process may do, whoever it is: root in a container has few capabilities, and what an engine forbids stands
-//! nowhere. So it is asked for, and tried.
+//! Determines the privileges of this process.
+//!
+//! The user ID is not enough: root in a container has few capabilities, and container runtimes impose
+//! restrictions that cannot be queried. So this module reads the capabilities and probes by trying each
+//! operation.
 
 use std::sync::OnceLock;
 
 use crate::sys;
 
-/// Who may make mounts of his own.
+/// Whether this process can create a private mount namespace and change mounts in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mounting {
-    /// This process.
+    /// It can do so directly.
     Itself,
-    /// This process in a user namespace of its own, where there is no other user.
+    /// It can do so only inside a new user namespace, in which no other user is mapped.
     InUserNamespace,
-    /// Nobody that it starts.
+    /// Neither it nor the processes that it starts can do so.
     Nobody,
 }
 
-/// Whether this process has the capability of this number now.
+/// Returns whether the capability with this number is in the effective set of this process.
 pub fn capable(capability: u8) -> bool {
-    // The name in it is any bytes.
+    // Read bytes, because the process name in this file may not be valid UTF-8.
     let status = std::fs::read("/proc/self/status").unwrap_or_default();
     let status = String::from_utf8_lossy(&status);
     let effective = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
     match effective.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()) {
         Some(mask) => mask.checked_shr(capability.into()).is_some_and(|rest| rest & 1 == 1),
-        // Without `/proc` there is only the old rule.
+        // Without `/proc`, assume that root has all capabilities and other users have none.
         None => sys::is_root(),
     }
 }
 
-/// Tried once, in a child that ends at once.
+/// Returns whether this process can create private mounts. The first call probes this in a short-lived child,
+/// and the result is cached.
 pub fn mounting() -> Mounting {
     static FOUND: OnceLock<Mounting> = OnceLock::new();
     *FOUND.get_or_init(|| {
@@ -43,18 +47,19 @@ pub fn mounting() -> Mounting {
     })
 }
 
-/// Whether a child can leave with these namespaces and a mount namespace, and change something there.
+/// Returns whether a child can unshare a mount namespace together with `namespaces`, and change a mount in
+/// it.
 fn may_mount(namespaces: i32) -> bool {
     let flags = (namespaces | libc::CLONE_NEWNS) as usize;
     let (none, root) = (c"none".as_ptr() as usize, c"/".as_ptr() as usize);
     let slave = (libc::MS_REC | libc::MS_SLAVE) as usize;
-    // SAFETY: plain call.
+    // SAFETY: the call takes no arguments.
     let own = unsafe { libc::geteuid() };
-    // Root needs CAP_SETFCAP for it.
+    // Root needs CAP_SETFCAP to write this mapping.
     let (map, text) = (c"/proc/self/uid_map".as_ptr() as usize, format!("{own} {own} 1"));
     let (at, length) = (text.as_ptr() as usize, text.len());
-    // SAFETY: a copy of this process that makes raw system calls only, and ends. It sends no signal, and a wait of this
-    // program for other children does not see it.
+    // The child sends no SIGCHLD, so this program's other waits do not see it. SAFETY: the child is a copy of
+    // this process that only makes raw system calls and exits.
     unsafe {
         let child = sys::raw(libc::SYS_clone, [0; 5]);
         if child == 0 {
@@ -85,7 +90,7 @@ mod tests {
     fn what_an_engine_forbids_is_found_out() {
         let all = [(libc::SYS_unshare, libc::EPERM)];
         assert!(!crate::older::kernel(&all, || may_mount(0) || may_mount(libc::CLONE_NEWUSER)));
-        // CAP_CHOWN, and a number that no kernel has.
+        // Check CAP_CHOWN (0), and two numbers that no kernel uses.
         assert_eq!((capable(0), capable(63), capable(200)), (sys::is_root(), false, false));
     }
 }

@@ -1,19 +1,21 @@
-//! `keeper.tab`: the table as a file in the state directory, so that the next keeper can take over what this one
-//! leaves behind when it is killed.
+//! Mirrors the process table to `keeper.tab` in the state directory, so that the next keeper can adopt the
+//! processes if this one is killed.
 //!
 //! ```text
-//! header (one page): magic, boot id, PID namespace
-//! place 0: the daemon    place 1 + slot: that entry    each place: two copies of a record
+//! header (one page): magic, PID namespace, boot ID
+//! index 0: the daemon    index 1 + slot: that entry    each index holds two copies of a record
 //! ```
 //!
-//! The file is mapped and written by plain stores; the kernel keeps them when the writer dies. A record is
-//! written over the older of its two copies, its sequence number and its check word make it valid: a store torn
-//! by a kill leaves the other copy. The only file call is made when a place is used for the first time: the
-//! room for it and its neighbours is set aside, so that no store can fail.
+//! The file is memory-mapped and written with plain stores, which the kernel keeps when the writer dies. A
+//! new record overwrites the older of the two copies. It has a sequence number and a checksum, so a write
+//! that a kill interrupts leaves the other copy valid.
 //!
-//! A container that was killed and is started again finds its files as they were, has the same boot id, and most often the
-//! same number for its PID namespace, which Linux gives away again at once. What tells the two lives apart is the first
-//! process of the namespace: nothing that is noted from before its birth can be there.
+//! A system call is needed only when an index is first used. It reserves disk space for that record and its
+//! neighbours, so that no store can fail.
+//!
+//! A container that is killed and restarted keeps its files and its boot ID. It usually also gets the same
+//! PID namespace number, because Linux reuses it at once. Such a stale table is recognized by the start time
+//! of PID 1: no process that was cloned before then can still exist.
 
 use std::fs::File;
 use std::io;
@@ -27,46 +29,46 @@ use crate::start::Failure;
 use crate::sys;
 use crate::wire::{NAME, SLOTS, Status};
 
-/// Name of the file in the state directory.
+/// The name of the file in the state directory.
 const FILE: &str = "keeper.tab";
-/// `woodtab` and the version of the layout.
+/// The first bytes of the file: `woodtab` and the format version.
 const MAGIC: [u8; 8] = *b"woodtab1";
 const HEADER: usize = 4096;
 const PLACES: usize = SLOTS + 1;
 const LENGTH: usize = HEADER + PLACES * 2 * RECORD;
-/// Places whose room is set aside at once.
+/// The number of indexes for which disk space is reserved at once.
 const PIECE: usize = 64;
-/// The place of the daemon.
+/// The index of the daemon's record.
 pub(crate) const DAEMON: usize = 0;
 
-/// The place of an entry.
+/// Returns the index of the record for a table slot.
 pub(crate) fn place(slot: u32) -> usize {
     1 + slot as usize
 }
 
-/// What a keeper that is gone knew of a process.
+/// The saved state of one process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SavedEntry {
     pub name: Vec<u8>,
     pub generation: u64,
     pub stage: Stage,
     pub identity: Identity,
-    /// Counts the starts of all entries.
+    /// The position of this start among all starts.
     pub order: u64,
 }
 
-/// How far it was.
+/// The lifecycle stage of a saved process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// Nothing runs, nothing is owed to the daemon.
+    /// Nothing is running, and there is nothing to report to the daemon.
     Idle,
-    /// About to be cloned, or cloned and not yet noted: its process id is not known.
+    /// The process is about to be cloned, or was cloned but its PID has not been saved yet.
     Cloning,
-    /// Cloned.
+    /// The process has been cloned and not yet reaped.
     Alive,
-    /// Reaped, not acknowledged.
+    /// The process was reaped, and the daemon has not acknowledged that.
     Ended(Status),
-    /// Never executed, not acknowledged.
+    /// The start failed before the exec, and the daemon has not acknowledged that.
     Failed(Failure),
 }
 
@@ -129,11 +131,11 @@ impl Record {
     }
 
     fn words(&self) -> [u64; WORDS] {
-        // SAFETY: plain numbers without padding, as the size above proves.
+        // SAFETY: the record consists of integers and has no padding, as the size assertion above proves.
         unsafe { std::mem::transmute_copy(self) }
     }
 
-    /// Of everything but itself.
+    /// Computes the checksum over all other fields.
     fn sum(&self) -> u64 {
         let words = self.words();
         words[..WORDS - 1].iter().fold(0x5bd1_e995_9d1b_54a5, |sum, &word| {
@@ -141,7 +143,7 @@ impl Record {
         })
     }
 
-    /// `None`: torn, never written, or nonsense.
+    /// Decodes the record. Returns `None` if it is partly written, was never written, or is invalid.
     fn mark(&self) -> Option<SavedEntry> {
         let stage = match (self.stage, self.detail) {
             _ if self.sequence == 0 || self.check != self.sum() => return None,
@@ -164,23 +166,24 @@ impl Record {
     }
 }
 
-/// The file, mapped.
+/// The memory-mapped `keeper.tab` file.
 pub(crate) struct Tab {
     base: *mut u8,
     file: File,
-    /// Places there is room for.
+    /// The number of indexes for which disk space is reserved.
     room: usize,
-    /// The sequence number each place was written under last.
+    /// The last sequence number written at each index.
     sequences: Vec<u64>,
 }
 
-// SAFETY: the mapping is this structure's own.
+// SAFETY: this value owns the mapping.
 unsafe impl Send for Tab {}
 
 impl Tab {
-    /// Opens or makes the file in this state directory, whose lock the caller has. Also what a former keeper
-    /// wrote into it, unless that was before the last boot, in another PID namespace, or in an earlier life of this
-    /// container.
+    /// Opens or creates the file in a state directory that the caller has locked.
+    ///
+    /// Also returns the entries that a previous keeper saved, with their indexes. Entries from another boot,
+    /// another PID namespace or an earlier run of this container are discarded.
     pub fn open(state: &Path) -> io::Result<(Tab, Vec<(usize, SavedEntry)>)> {
         let mut options = File::options();
         let file = options.read(true).write(true).create(true).truncate(false).open(Tab::place(state))?;
@@ -197,7 +200,7 @@ impl Tab {
             file.write_all_at(&header, 0)?;
         }
         let protection = libc::PROT_READ | libc::PROT_WRITE;
-        // SAFETY: a new mapping; stores go only where room was set aside.
+        // SAFETY: this creates a new mapping. Stores go only to pages with reserved disk space.
         let base = unsafe {
             libc::mmap(std::ptr::null_mut(), LENGTH, protection, libc::MAP_SHARED, file.as_raw_fd(), 0)
         };
@@ -214,17 +217,17 @@ impl Tab {
         Ok((tab, past))
     }
 
-    /// Where the file of this state directory is.
+    /// Returns the path of the file in this state directory.
     pub fn place(state: &Path) -> PathBuf {
         state.join(FILE)
     }
 
-    /// The file.
+    /// Returns the open file.
     pub fn file(&self) -> &File {
         &self.file
     }
 
-    /// Notes how a place stands. Without room for it on the disk, nothing is noted.
+    /// Saves an entry at index `at`. Does nothing if no disk space can be reserved for it.
     pub fn write(&mut self, at: usize, mark: &SavedEntry) {
         if at >= self.room && !self.make_room(at) {
             return;
@@ -235,7 +238,7 @@ impl Tab {
         let sequence = self.sequences[at] + 1;
         self.sequences[at] = sequence;
         let record = Record::of(mark, sequence).words();
-        // SAFETY: within the mapping, aligned, and room was set aside for it.
+        // SAFETY: the address is aligned and within the mapping, and its disk space is reserved.
         unsafe {
             let copy = self.base.add(HEADER + (2 * at + (sequence & 1) as usize) * RECORD).cast::<u64>();
             for (i, word) in record.into_iter().enumerate() {
@@ -248,12 +251,12 @@ impl Tab {
         let places = (at + 1).next_multiple_of(PIECE).min(PLACES);
         let from = HEADER + self.room * 2 * RECORD;
         let length = (places - self.room) * 2 * RECORD;
-        // SAFETY: plain call.
+        // SAFETY: the call takes no pointers.
         let result =
             unsafe { libc::fallocate(self.file.as_raw_fd(), 0, from as libc::off_t, length as libc::off_t) };
         let made = match io::Error::last_os_error() {
             _ if result == 0 => Ok(()),
-            // NFS before 4.2, 9p.
+            // NFS before 4.2 and 9p do not support `fallocate`.
             error if error.raw_os_error() == Some(libc::EOPNOTSUPP) => self.fill(from as u64, length),
             error => Err(error),
         };
@@ -265,7 +268,7 @@ impl Tab {
         true
     }
 
-    /// Writes what is there once more: that takes the room, too.
+    /// Reserves disk space by writing a range back unchanged.
     fn fill(&self, from: u64, length: usize) -> io::Result<()> {
         let mut bytes = vec![0; length];
         self.file.read_exact_at(&mut bytes, from)?;
@@ -273,14 +276,14 @@ impl Tab {
     }
 }
 
-/// The newer valid record of each place that was ever written.
+/// Returns the newest valid record at each index that has one.
 fn read(file: &File) -> io::Result<Vec<(usize, Record)>> {
     let mut found = Vec::new();
     let mut bytes = vec![0; 2 * RECORD * PIECE];
     let start = |place: usize| HEADER + place * 2 * RECORD;
     let mut from = 0;
     while let Some(written) = written_from(file, start(from)) {
-        // Most of it was never written.
+        // Skip holes, since most of the file is never written.
         from += written.saturating_sub(start(from)) / (2 * RECORD);
         if from >= PLACES {
             break;
@@ -291,7 +294,7 @@ fn read(file: &File) -> io::Result<Vec<(usize, Record)>> {
         for at in 0..places {
             let copy = |n: usize| {
                 let start = (2 * at + n) * RECORD;
-                // SAFETY: that many bytes are there; any bytes are a record.
+                // SAFETY: the slice is as long as a record, and every bit pattern is a valid `Record`.
                 unsafe { bytes[start..start + RECORD].as_ptr().cast::<Record>().read_unaligned() }
             };
             let valid = [copy(0), copy(1)].into_iter().filter(|record| record.mark().is_some());
@@ -302,10 +305,13 @@ fn read(file: &File) -> io::Result<Vec<(usize, Record)>> {
     Ok(found)
 }
 
-/// Where the next byte is from there on that may have been written; `None`: nowhere. Blocks that are in use say nothing of that:
-/// some file systems count them seconds later, or compress what is in them.
+/// Returns the offset of the first byte at or after `at` that may have been written, or `None` if there is
+/// none.
+///
+/// The file's block count cannot be used for this, because some file systems update it seconds later or
+/// compress the data.
 fn written_from(file: &File, at: usize) -> Option<usize> {
-    // SAFETY: plain call; nobody else uses the position in the file.
+    // SAFETY: the call takes no pointers, and nothing else uses the file position.
     let found = unsafe { libc::lseek(file.as_raw_fd(), at as libc::off_t, libc::SEEK_DATA) };
     match usize::try_from(found) {
         Ok(found) => Some(found),
@@ -314,7 +320,8 @@ fn written_from(file: &File, at: usize) -> Option<usize> {
     }
 }
 
-/// What is noted of processes in this state directory, whoever may be writing it just now.
+/// Returns the saved entries that are not idle, without the daemon's. This is safe to call while a keeper is
+/// writing the file.
 pub(crate) fn look(state: &Path) -> io::Result<Vec<SavedEntry>> {
     let file = File::open(state.join(FILE))?;
     let header = header();
@@ -331,23 +338,24 @@ pub(crate) fn look(state: &Path) -> io::Result<Vec<SavedEntry>> {
     Ok(marks.filter(|mark| mark.stage != Stage::Idle).collect())
 }
 
-/// Magic, boot id, PID namespace: processes of another boot or namespace are none of ours.
+/// Builds the file header from the magic, the PID namespace and the boot ID. Processes from another boot or
+/// namespace cannot be adopted.
 fn header() -> Vec<u8> {
     let boot = std::fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     let namespace = std::fs::metadata("/proc/self/ns/pid").map_or(0, |meta| meta.ino());
     [MAGIC.as_slice(), &namespace.to_ne_bytes(), &boot].concat()
 }
 
-/// Whether something of this was cloned before the first process of this PID namespace, as far as `/proc` tells.
+/// Returns whether any record was cloned before PID 1 of this namespace started, according to `/proc`.
 fn is_of_an_earlier_life(found: &[(usize, Record)]) -> bool {
     let began = Stat::of(1).map_or(0, |first| first.started.saturating_mul(sys::tick()));
-    // 0 stands where nothing was cloned.
+    // A time of 0 means that nothing was cloned.
     found.iter().any(|(_, record)| (1..began).contains(&record.born[0]))
 }
 
 impl Drop for Tab {
     fn drop(&mut self) {
-        // SAFETY: this structure's own mapping.
+        // SAFETY: this value owns the mapping.
         unsafe { libc::munmap(self.base.cast(), LENGTH) };
     }
 }
@@ -456,7 +464,8 @@ mod tests {
         assert_eq!(dir.past(), [], "nor is anything of it there later");
     }
 
-    /// As when a container is started again with its files: same boot, same number of the namespace.
+    /// This happens when a container is restarted with its files: the boot ID and the namespace number are
+    /// the same.
     #[test]
     fn a_table_from_before_the_first_process_is_void() {
         let dir = Dir::new("life");

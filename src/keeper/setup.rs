@@ -1,5 +1,5 @@
-//! Before the loop begins: the lock of the state directory, what the process is to be like, what the daemon
-//! executes; and those outside who want to be told.
+//! Setup before the event loop: the state directory lock, the process settings and the daemon's image. Also
+//! sends sd_notify messages and writes warnings to standard error.
 
 use std::ffi::OsStr;
 use std::fmt;
@@ -16,10 +16,10 @@ use crate::replace::VARIABLE;
 use crate::start::Inherited;
 use crate::sys;
 
-/// Hard limit of descriptors that systemd gives by default.
+/// systemd's default hard limit on open descriptors.
 const DESCRIPTORS: u64 = 512 << 10;
 
-/// What the daemon executes: its environment is the keeper's.
+/// Encodes the image from which the daemon is started. The daemon inherits the keeper's environment.
 pub(crate) fn image(config: &Config) -> Vec<u8> {
     let arguments: Vec<Vec<u8>> = config.daemon.iter().map(|a| a.as_bytes().to_vec()).collect();
     let variable = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
@@ -35,10 +35,10 @@ pub(crate) fn image(config: &Config) -> Vec<u8> {
     .encode()
 }
 
-/// The file in the state directory that its keeper locks, with its process id in it.
+/// The file in the state directory that the keeper locks. It contains the keeper's PID.
 pub(crate) const LOCK: &str = "keeper.pid";
 
-/// The lock of a state directory, or the process id of who has it.
+/// Locks a state directory. Returns the lock file, or the PID of the current holder as the inner error.
 pub(crate) fn lock(state: &Path) -> io::Result<Result<std::fs::File, i32>> {
     let mut options = std::fs::File::options();
     let mut file = options.read(true).write(true).create(true).truncate(false).open(state.join(LOCK))?;
@@ -51,13 +51,16 @@ pub(crate) fn lock(state: &Path) -> io::Result<Result<std::fs::File, i32>> {
     Ok(Ok(file))
 }
 
-/// The process id of who has the lock of a state directory. Whoever wants it meanwhile finds no number of a living process
-/// there, and waits the moment that this takes.
+/// Returns the PID of the process that has locked a state directory.
+///
+/// The check briefly takes a shared lock. A keeper that starts at that moment finds no live PID in the file,
+/// so it retries.
 pub(crate) fn locked_by(state: &Path) -> Option<i32> {
     holder(&mut std::fs::File::open(state.join(LOCK)).ok()?, libc::LOCK_SH).ok()?
 }
 
-/// Takes a lock of this kind, or says who keeps it from that.
+/// Takes an `flock` of the given kind and returns `None`, or returns the PID of the process that holds the
+/// lock.
 fn holder(file: &mut std::fs::File, kind: i32) -> io::Result<Option<i32>> {
     let mut patience = 1000;
     // SAFETY: plain call.
@@ -73,23 +76,27 @@ fn holder(file: &mut std::fs::File, kind: i32) -> io::Result<Option<i32>> {
         if patience == 0 || Stat::of(pid).is_some_and(|stat| !stat.zombie) {
             return Ok(Some(pid));
         }
-        // It has just died, and the kernel has not closed all it had yet; or a child that it was just cloning has not run.
+        // The holder has just died. Either the kernel has not closed its descriptors yet, or a child that it
+        // was cloning has not run yet.
         patience -= 1;
-        // SAFETY: waits ten milliseconds.
+        // SAFETY: with no descriptors, the call only sleeps for ten milliseconds.
         unsafe { libc::poll(std::ptr::null_mut(), 0, 10) };
     }
     Ok(None)
 }
 
-/// Makes this process fit to be a keeper: every signal blocked, none ignored, parent of orphans, as many
-/// descriptors as it may have, none of them for children.
+/// Prepares this process to be a keeper, and returns the original settings that children should get:
+///
+/// * All signals are blocked, and none is ignored.
+/// * The process becomes a subreaper.
+/// * The descriptor limit is raised, and inherited descriptors are marked close-on-exec.
 pub(crate) fn prepare() -> io::Result<Inherited> {
     while sys::open(c"/dev/null", libc::O_RDWR)?.as_raw_fd() <= 2 {
-        // A standard descriptor was closed: it stays /dev/null.
+        // A standard descriptor was closed, so leave `/dev/null` open in its place.
         std::mem::forget(sys::open(c"/dev/null", libc::O_RDWR)?);
     }
     let mut inherited = Inherited { ignored: 0, ..block_signals() };
-    // SAFETY: plain calls; all zeros is a valid value for what is written.
+    // SAFETY: the pointers refer to local values, and a zeroed `rlimit` is valid.
     unsafe {
         let default = [0usize; 4];
         for signal in 1..=64usize {
@@ -105,11 +112,13 @@ pub(crate) fn prepare() -> io::Result<Inherited> {
     Ok(inherited)
 }
 
-/// Lets this process have as many descriptors as it may: each service costs a few, and the soft limit is low for the sake of
-/// programs that use select(2). Whoever may go beyond the hard limit takes what systemd gives by default. Children are
-/// started with the limits from before.
+/// Raises the descriptor limit of this process as far as possible. Each service needs a few descriptors, and
+/// the soft limit is usually low for the sake of programs that use select(2).
+///
+/// A process that may exceed its hard limit takes at least systemd's default. Children are started with the
+/// original limits.
 pub fn raise_descriptors() -> io::Result<()> {
-    // SAFETY: plain calls; all zeros is a valid value for what is written.
+    // SAFETY: the pointers refer to local values, and a zeroed `rlimit` is valid.
     unsafe {
         let mut limit: libc::rlimit = std::mem::zeroed();
         sys::check(libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit))?;
@@ -123,10 +132,10 @@ pub fn raise_descriptors() -> io::Result<()> {
     Ok(())
 }
 
-/// Blocks every signal for this thread and makes its timers exact.
+/// Blocks all signals for this thread and minimizes its timer slack. Returns the original settings.
 pub(crate) fn block_signals() -> Inherited {
     let mut inherited = Inherited::default();
-    // SAFETY: plain calls; all zeros is a valid value for what is written.
+    // SAFETY: the pointers refer to local values, which are valid when zeroed.
     unsafe {
         let mut all: libc::sigset_t = std::mem::zeroed();
         libc::sigfillset(&mut all);
@@ -137,7 +146,7 @@ pub(crate) fn block_signals() -> Inherited {
         libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit);
         inherited.files = [limit.rlim_cur, limit.rlim_max];
         for signal in 1..=64usize {
-            // Not through libc, which hides the signals of its threads.
+            // Use the raw call, because libc hides the signals that it reserves for threads.
             let mut action = [0usize; 4];
             let known =
                 sys::raw(libc::SYS_rt_sigaction, [signal, 0, action.as_mut_ptr() as usize, 8, 0]) == 0;
@@ -149,22 +158,22 @@ pub(crate) fn block_signals() -> Inherited {
     inherited
 }
 
-/// Whoever started woodward and wants to be told (sd_notify).
+/// Sends sd_notify messages to the service manager that started woodward.
 pub(crate) struct Listener {
     socket: OwnedFd,
     address: libc::sockaddr_un,
     length: libc::socklen_t,
-    /// What there was no room for, in order; of each kind the newest.
+    /// Messages that could not be sent yet, in order. Only the newest message for each variable is kept.
     waiting: Vec<Box<[u8]>>,
 }
 
 impl Listener {
-    /// `address`: a path, or `@` and an abstract name.
+    /// Creates a notifier for `address`, which is a path or `@` followed by an abstract name.
     pub fn new(address: &str) -> io::Result<Listener> {
-        // SAFETY: plain call.
+        // SAFETY: the call takes no pointers.
         let socket =
             sys::owned(unsafe { libc::socket(libc::AF_UNIX, libc::SOCK_DGRAM | libc::SOCK_CLOEXEC, 0) })?;
-        // SAFETY: all zeros is a valid value.
+        // SAFETY: a zeroed `sockaddr_un` is valid.
         let mut to: libc::sockaddr_un = unsafe { std::mem::zeroed() };
         to.sun_family = libc::AF_UNIX as libc::sa_family_t;
         let bytes = OsStr::new(address).as_bytes();
@@ -181,8 +190,8 @@ impl Listener {
         Ok(Listener { socket, address: to, length: length as libc::socklen_t, waiting: Vec::new() })
     }
 
-    /// Tells a state. What there is no room for now waits for [`Listener::tell_waiting`], unless a newer message that
-    /// begins with the same name comes first.
+    /// Sends a state message. If the socket is full, the message is queued for [`Notifier::flush`], replacing
+    /// any queued message that starts with the same variable.
     pub fn tell(&mut self, text: &[u8]) {
         let name = |text: &[u8]| text.split(|&byte| byte == b'=').next().map(<[u8]>::to_vec);
         self.waiting.retain(|waiting| name(waiting) != name(text));
@@ -190,7 +199,7 @@ impl Listener {
         self.tell_waiting();
     }
 
-    /// Tells what waits. False: there is still no room for all of it.
+    /// Sends the queued messages. Returns false if some still do not fit.
     pub fn tell_waiting(&mut self) -> bool {
         let waiting = std::mem::take(&mut self.waiting);
         let told = waiting.iter().take_while(|text| self.pass(text, None)).count();
@@ -198,12 +207,13 @@ impl Listener {
         self.waiting.is_empty()
     }
 
-    /// Whether something waits.
+    /// Returns whether any message is waiting to be sent.
     pub fn has_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }
 
-    /// Sends a message, with a descriptor or without. False: there is no room now; that nobody is there is no error.
+    /// Sends a message, optionally with a descriptor. Returns false if the socket is full. Other errors, such
+    /// as a missing receiver, are ignored.
     pub fn pass(&self, text: &[u8], descriptor: Option<RawFd>) -> bool {
         let to = Some((&raw const self.address, self.length));
         let descriptors = descriptor.as_slice();
@@ -223,7 +233,7 @@ pub(crate) fn say(text: &str) {
     }
 }
 
-/// Writes a line to standard error. Where that cannot be, on a full disk say, it is lost: `eprintln!` would panic.
+/// Writes a line to standard error and ignores errors, such as a full disk. `eprintln!` would panic on them.
 pub(crate) fn write_line(text: impl fmt::Display) {
     let _ = writeln!(io::stderr(), "{text}");
 }
@@ -242,7 +252,7 @@ mod tests {
         let during = locked_by(&state);
         lock.set_len(0).expect("written");
         drop(lock);
-        // A child of another test may have it for a moment.
+        // A child forked by another test may hold the lock for a moment.
         let after = locked_by(&state);
         let text = std::fs::read_to_string(state.join(LOCK)).expect("a file");
         std::fs::remove_dir_all(&state).expect("removed");

@@ -1,15 +1,18 @@
-//! Starts: from an image to a process that has executed its program, without ever waiting for it.
+//! Starts processes from images without ever waiting for their exec.
 //!
-//! A *slot* holds what one child needs between clone and exec: a stack, a [`Job`], a copy of the image, and a
-//! *window*, a set of low descriptor numbers. `CLONE_VM | CLONE_FILES` without `CLONE_VFORK` copies neither
-//! memory nor descriptors and lets the keeper run on; so the slot belongs to the child until the kernel has
-//! cleared the word `alive`, which it does when the program has been executed or the child is gone. The
-//! child's unshared table ends above its window, so a start costs the same however many descriptors the
-//! keeper has.
+//! A *starter slot* holds what one child needs between clone and exec: a stack, a [`Job`], a copy of the
+//! image, and a *window*, which is a set of low descriptor numbers.
 //!
-//! At most 2 × CPUs starts are under way; one that hangs for more than [`HANGING`] does not count. When all
-//! slots hang, the rest waits. Nothing tells the keeper of a successful exec, so it looks: at every wake-up,
-//! and while a start is under way after a quarter of its age.
+//! The clone uses `CLONE_VM | CLONE_FILES` without `CLONE_VFORK`. This copies neither memory nor descriptors,
+//! and the keeper keeps running. The slot therefore belongs to the child until the kernel clears `alive`,
+//! which happens on exec or exit. When the child unshares its descriptor table, it copies nothing above its
+//! window. So the cost of a start does not depend on how many descriptors the keeper has.
+//!
+//! At most two starts per CPU are in progress, not counting any that have taken longer than [`HUNG_START`].
+//! If every slot is in use, further starts wait.
+//!
+//! The kernel does not signal a successful exec, so the keeper polls. It checks at every wake-up, and sets a
+//! timer to a quarter of the age of the newest start.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
@@ -20,28 +23,29 @@ use crate::image::{Checked, Head, MAX_IMAGE, Stdin, Step};
 use crate::sys;
 use crate::wire::{EXTRAS, KILLED_ON_ENTRY};
 
-/// Nanoseconds after which a start no longer keeps others waiting.
+/// The age in nanoseconds at which a start stops counting toward the concurrency limit.
 pub(crate) const HANGING: u64 = 100_000_000;
 
 const STACK: usize = 64 << 10;
 const PAGE: usize = 4 << 10;
-/// Output, control group, and what else the child gets.
+/// The number of descriptors in a window: the output, the cgroup and the extra descriptors.
 const WINDOW: usize = 2 + EXTRAS;
-/// Guard page, stack, job, image with pointers.
+/// The size of a slot in bytes: a guard page, the stack, the job, and the image with its pointer arrays.
 const SLOT: usize = PAGE + STACK + PAGE + MAX_IMAGE;
 const SLOTS: usize = 64;
-/// An addition that begins like this, with room for [`PID_DIGITS`] digits, tells the child its own number.
+/// The child writes its own PID into an extra environment variable that has this prefix and room for
+/// [`PID_DIGITS`] digits.
 const OWN_PID: &[u8] = b"LISTEN_PID=";
 
 const CLONE_CLEAR_SIGHAND: u64 = 1 << 32;
 const CLONE_INTO_CGROUP: u64 = 1 << 33;
 
-/// Descriptors below this one may belong to the windows of so many slots.
+/// Returns the lowest descriptor number that is safely above the windows of this many slots.
 pub(crate) fn low(slots: usize) -> RawFd {
     (slots * WINDOW + 64) as RawFd
 }
 
-/// A start that failed.
+/// The step at which a start failed, and its errno.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Failure {
     pub step: Step,
@@ -54,7 +58,7 @@ impl std::fmt::Display for Failure {
     }
 }
 
-/// What a start fails with whose group is not bound to a term that stands.
+/// The failure of a start whose failover group has no valid lease.
 pub(crate) const NO_RIGHT: Failure = Failure { step: Step::Lease, errno: libc::ESTALE };
 
 impl Failure {
@@ -63,79 +67,82 @@ impl Failure {
     }
 }
 
-/// Where the image of a start comes from.
+/// The location of the image for a start.
 pub(crate) enum Source<'a> {
     File(RawFd, usize),
     Bytes(&'a [u8]),
 }
 
-/// What is to be started. Descriptors stay the caller's and may be closed when [`Starter::start`] has
-/// returned.
+/// The parameters of one start. The caller keeps ownership of the descriptors, and may close them once
+/// [`Starter::start`] returns.
 pub(crate) struct Start<'a> {
     pub image: Source<'a>,
     pub additions: &'a [u8],
     pub output: Option<RawFd>,
     pub cgroup: Option<RawFd>,
     pub extras: &'a [(u32, OwnedFd)],
-    /// Its group is bound to a term that stands: what wants that may be started.
+    /// Whether the process's group has a valid lease. An image that is marked as bound is started only if
+    /// this is set.
     pub bound: bool,
 }
 
-/// A child just cloned.
+/// A child that has just been cloned.
 pub(crate) struct Child {
     pub pid: i32,
     pub pidfd: OwnedFd,
-    /// Its slot, for [`Starter::outcome`].
+    /// The child's starter slot, to pass to [`Starter::outcome`].
     pub slot: usize,
-    /// To be written when it has executed.
+    /// The `oom_score_adj` value to write after the exec.
     pub oom_score_adjust: Option<i32>,
 }
 
 struct Slot {
     base: *mut u8,
     window: Vec<OwnedFd>,
-    /// Numbers of the window in use.
+    /// The number of window descriptors in use.
     used: usize,
-    /// Since when a child has it; `None`: free.
+    /// When the current child was cloned, or `None` if the slot is free.
     since: Option<u64>,
 }
 
-// SAFETY: the memory is this structure's own; the library's keeper thread takes it along.
+// SAFETY: the slot owns its memory, so it can move to the keeper thread of a host program.
 unsafe impl Send for Slot {}
 
-/// All slots.
+/// Starts processes, using a fixed set of slots.
 pub(crate) struct Starter {
     slots: Vec<Slot>,
     null: OwnedFd,
+    /// The standard input for [`Stdin::Open`]: a pipe that never delivers data.
     hush: OwnedFd,
-    /// Keeps `hush` from ending.
+    /// The write end of `open_stdin`, which prevents end of file.
     _hush: OwnedFd,
     at_once: usize,
     inherited: Inherited,
     clone3: bool,
 }
 
-/// What the keeper has changed for itself and children get as it was.
+/// The original values of the settings that the keeper changes for itself. Children get these values.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Inherited {
-    /// Soft and hard limit of descriptors.
+    /// The soft and hard limits on open descriptors.
     pub files: [u64; 2],
-    /// Timer slack in nanoseconds.
+    /// The timer slack in nanoseconds.
     pub slack: usize,
-    /// Signals this process ignores, bit n-1 for signal n.
+    /// The signals that this process ignores, with bit n-1 for signal n.
     pub ignored: u64,
 }
 
 impl Starter {
-    /// Takes low descriptors for `slots` windows: to be made before other descriptors are opened. Without
-    /// `clone3`: the way of older kernels.
+    /// Creates a starter with `slots` slots. Call this before opening other descriptors, because the windows
+    /// need low numbers. If `clone3` is false, the fallback for older kernels is used.
     pub fn new(slots: usize, inherited: Inherited, clone3: bool) -> io::Result<Starter> {
         let null = sys::open(c"/dev/null", libc::O_RDWR)?;
         let (reader, _hush) = sys::pipe()?;
-        // Opened for both, it never ends for those who have it, whatever becomes of the keeper.
+        // Reopen the pipe for reading and writing, so that its users never see end of file, even if the
+        // keeper dies.
         let both = std::ffi::CString::new(format!("/proc/self/fd/{}", reader.as_raw_fd()))?;
         let hush = sys::open(&both, libc::O_RDWR).unwrap_or(reader);
-        // SAFETY: plain call.
+        // SAFETY: the call takes no pointers.
         let cpus = unsafe { libc::sysconf(libc::_SC_NPROCESSORS_ONLN) };
         let mut starter = Starter {
             slots: Vec::with_capacity(slots),
@@ -150,7 +157,7 @@ impl Starter {
             let window = (0..WINDOW)
                 .map(|_| sys::copy_above(starter.null.as_raw_fd(), 3))
                 .collect::<io::Result<_>>()?;
-            // SAFETY: new memory; only what is touched is used.
+            // SAFETY: this creates a new anonymous mapping. Only the pages that are touched use memory.
             let base = unsafe {
                 let protection = libc::PROT_READ | libc::PROT_WRITE;
                 let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE;
@@ -159,27 +166,27 @@ impl Starter {
             if base == libc::MAP_FAILED {
                 return Err(io::Error::last_os_error());
             }
-            // SAFETY: the first page of the new memory.
+            // SAFETY: this is the first page of the new mapping.
             sys::check(unsafe { libc::mprotect(base, PAGE, libc::PROT_NONE) })?;
             starter.slots.push(Slot { base: base.cast(), window, used: 0, since: None });
         }
         Ok(starter)
     }
 
-    /// May another one be started now?
+    /// Returns whether another process may be started now.
     pub fn has_room(&self, now: u64) -> bool {
         let counts = |s: &&Slot| s.since.is_some_and(|since| now.saturating_sub(since) < HANGING);
         self.slots.iter().filter(counts).count() < self.at_once
             && self.slots.iter().any(|s| s.since.is_none())
     }
 
-    /// When to look again for outcomes.
+    /// Returns when to poll for outcomes next, or `None` if no start is in progress.
     pub fn look_at(&self, now: u64) -> Option<u64> {
         let youngest = self.slots.iter().filter_map(|s| s.since).max()?;
         Some(now + (now.saturating_sub(youngest) / 4).clamp(50_000, 250_000_000))
     }
 
-    /// Starts a child. Call it only if there is room.
+    /// Clones a child. Call this only if [`Starter::can_start`] returns true.
     pub fn start(&mut self, start: &Start, now: u64) -> Result<Child, Failure> {
         let prepare = Failure::at(Step::Prepare);
         let at = self
@@ -219,14 +226,15 @@ impl Starter {
         job.window_end = highest.max(null).max(hush) + 1;
         job.inherited = self.inherited;
         if !self.clone3 {
-            // Only `clone3` clears handlers, and a host program may have some that must not run in the child.
+            // Only `clone3` can reset signal handlers, and a host program's handlers must not run in the
+            // child. So the child resets them all.
             job.inherited.ignored = u64::MAX;
         }
 
         let place = slot.job();
         let oom_score_adjust =
             (job.head.flags & crate::image::HAS_OOM != 0).then_some(job.head.oom_score_adjust);
-        // SAFETY: the slot is free, so nobody reads the job.
+        // SAFETY: the slot is free, so no child is reading the job.
         unsafe { place.write(job) };
         let mut pidfd: RawFd = -1;
         let mut pid = if self.clone3 {
@@ -250,11 +258,11 @@ impl Starter {
         Ok(Child { pid: pid as i32, pidfd, slot: at, oom_score_adjust })
     }
 
-    /// What became of the child in this slot: `None` as long as it is on its way. Asked again, it is another
-    /// child's.
+    /// Returns the outcome of the start in this slot, or `None` while it is in progress. Returning an outcome
+    /// frees the slot for another child, so do not ask again.
     pub fn outcome(&mut self, slot: usize) -> Option<Result<(), Failure>> {
         let job = self.slots[slot].job();
-        // SAFETY: written before the clone; the two words are atomic.
+        // SAFETY: the job was written before the clone, and both fields are atomic.
         let (alive, outcome) = unsafe { (&(*job).alive, &(*job).outcome) };
         if alive.load(Ordering::Acquire) != 0 {
             return None;
@@ -270,7 +278,8 @@ impl Starter {
     fn release(&mut self, slot: usize) {
         let slot = &mut self.slots[slot];
         for fd in &slot.window[..slot.used] {
-            // What a window held must not stay open until the slot is used again: a socket would seem alive.
+            // Close the window's copy now instead of when the slot is reused. Otherwise a socket would still
+            // appear to be open.
             let _ = sys::copy_to(self.null.as_raw_fd(), fd.as_raw_fd());
         }
         slot.used = 0;
@@ -278,8 +287,11 @@ impl Starter {
     }
 }
 
-/// Whether `clone3` cannot do what is asked of it: there is none (before Linux 5.3), it does not know the flags (before
-/// 5.7 it answers EINVAL, or E2BIG if it does not know the field for the control group), or a container forbids it.
+/// Returns whether this result means that `clone3` is unusable:
+///
+/// * The call does not exist before Linux 5.3.
+/// * Before Linux 5.7 it rejects the flags with EINVAL, or the cgroup field with E2BIG.
+/// * A container runtime may block it.
 fn lacks_clone3(result: isize) -> bool {
     let errors = [libc::ENOSYS, libc::EPERM, libc::EINVAL, libc::E2BIG];
     errors.iter().any(|&errno| result == -(errno as isize))
@@ -287,12 +299,12 @@ fn lacks_clone3(result: isize) -> bool {
 
 impl Slot {
     fn job(&self) -> *mut Job {
-        // SAFETY: within the slot; pages are aligned enough.
+        // SAFETY: the offset is within the slot and page-aligned.
         unsafe { self.base.add(PAGE + STACK).cast() }
     }
 
     fn buffer(&mut self) -> &mut [u8] {
-        // SAFETY: within the slot, which is free when this is called.
+        // SAFETY: the range is within the slot, and the slot is free when this is called.
         unsafe { std::slice::from_raw_parts_mut(self.base.add(PAGE + STACK + PAGE), MAX_IMAGE) }
     }
 
@@ -300,7 +312,7 @@ impl Slot {
         let job = self.job();
         let flags =
             (libc::CLONE_VM | libc::CLONE_FILES | libc::CLONE_PIDFD | libc::CLONE_CHILD_CLEARTID) as u64;
-        // SAFETY: all zeros is a valid value; the child gets this slot's stack and job.
+        // SAFETY: a zeroed `clone_args` is valid, and the child gets this slot's own stack and job.
         unsafe {
             let mut args: libc::clone_args = std::mem::zeroed();
             args.flags = flags | CLONE_CLEAR_SIGHAND | cgroup.map_or(0, |_| CLONE_INTO_CGROUP);
@@ -320,8 +332,8 @@ impl Slot {
         }
     }
 
-    /// Where `clone3` is not to be had (kernels before 5.7, some containers). The child enters its control
-    /// group and clears all handlers itself.
+    /// Clones with the legacy call, for kernels before 5.7 and containers that block `clone3`. The child then
+    /// enters its cgroup and resets its signal handlers itself.
     fn clone2(&self, pidfd: &mut RawFd) -> isize {
         let job = self.job();
         let flags = libc::CLONE_VM
@@ -329,7 +341,7 @@ impl Slot {
             | libc::CLONE_PIDFD
             | libc::CLONE_CHILD_CLEARTID
             | libc::SIGCHLD;
-        // SAFETY: as in `clone3`.
+        // SAFETY: the same as in `clone3`.
         unsafe {
             let stack = self.base.add(PAGE + STACK) as usize;
             let (pidfd, alive) = (std::ptr::from_mut(pidfd) as usize, &raw const (*job).alive as usize);
@@ -342,7 +354,8 @@ impl Slot {
     }
 }
 
-/// Reads the image into the slot, adds the additions, makes pointers of offsets.
+/// Loads the image into the slot, appends the extra environment variables, and turns the offsets into
+/// pointers.
 fn load(slot: &mut Slot, start: &Start) -> Result<Job, Failure> {
     let failure = |errno| Failure { step: Step::Prepare, errno };
     let buffer = slot.buffer();
@@ -426,9 +439,9 @@ fn load(slot: &mut Slot, start: &Start) -> Result<Job, Failure> {
 impl Drop for Starter {
     fn drop(&mut self) {
         for slot in &self.slots {
-            // A child that still hangs in an exec keeps its memory.
+            // A child that still hangs in exec is using its slot, so that slot stays mapped.
             if slot.since.is_none() {
-                // SAFETY: this slot's memory, used by nobody.
+                // SAFETY: the slot is free, so nothing uses its memory.
                 unsafe { libc::munmap(slot.base.cast(), SLOT) };
             }
         }
@@ -440,7 +453,8 @@ mod tests {
     use super::*;
     use crate::image::Image;
 
-    /// Starts `/bin/sh -c SCRIPT` and returns the outcome of the start and, if it executed, the exit code.
+    /// Starts `program` with the arguments `-c SCRIPT`, and returns the outcome of the start and the exit
+    /// code.
     fn check(clone3: bool, program: &str, script: &str) -> (Result<(), Failure>, i32) {
         let inherited = Inherited { files: [1024, 1024], slack: 50_000, ignored: 0 };
         let mut starter = Starter::new(2, inherited, clone3).expect("slots");

@@ -1,5 +1,8 @@
-//! The state directory, should somebody remove it or what is in it while the keeper runs: cleaners of `/tmp` and `/run` do, and
-//! people. Its lock and the table are made anew then. Without them another `woodward run` would start everything a second time.
+//! Recreates the state directory, the lock file and the saved table if they are deleted while the keeper
+//! runs.
+//!
+//! Cleanup jobs for `/tmp` and `/run` do that, and so do operators. Without these files, another
+//! `woodward run` would start every service a second time.
 
 use std::fs::{self, File};
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -14,12 +17,13 @@ use crate::saved_table::Tab;
 use crate::setup::{self, say};
 use crate::{start, sys};
 
-/// Between the first removal and what is done about it: whoever removes a directory would else find it full again.
+/// The delay between the first deletion and the repair. Without it, a recursive delete would find the
+/// directory filled again.
 const REMOVING: u64 = SECOND;
-/// After it could not be made anew.
+/// The delay before a failed repair is retried.
 const RETRY_DELAY: u64 = 10 * SECOND;
 
-/// The directory, and who tells when something of it is removed.
+/// The state directory and the inotify watch that detects deletions in it.
 #[derive(Default)]
 pub(crate) struct StateDirectory {
     path: PathBuf,
@@ -29,7 +33,7 @@ pub(crate) struct StateDirectory {
 }
 
 impl Keeper {
-    /// From now on removals in this directory are noticed. Where the kernel cannot tell of them, they are not.
+    /// Starts watching the directory for deletions. If inotify is unavailable, deletions go unnoticed.
     pub fn watch_state(&mut self, path: &Path) {
         self.state.path = path.to_owned();
         let Some(removals) = removals(path) else { return };
@@ -37,7 +41,8 @@ impl Keeper {
         self.state.removals = Some(removals);
     }
 
-    /// Something was removed; the daemon removes files of its own, too.
+    /// Schedules a check after a deletion. The deletion may be harmless, since the daemon removes its own
+    /// files too.
     pub fn state_removed(&mut self, now: u64) {
         if let Some(removals) = self.state.removals.take() {
             self.epoll.remove(removals.as_raw_fd());
@@ -45,16 +50,16 @@ impl Keeper {
         }
     }
 
-    /// When it is to be looked at.
+    /// Returns when the state directory is due to be checked.
     pub fn state_due(&self) -> Option<u64> {
         self.state.due
     }
 
-    /// Makes anew what is missing.
+    /// Recreates the directory, the lock file and the saved table if they are missing.
     pub fn restore_state(&mut self, now: u64) {
         let path = std::mem::take(&mut self.state.path);
         let _ = fs::DirBuilder::new().recursive(true).mode(0o700).create(&path);
-        // First, so that nothing is missed that is removed meanwhile.
+        // Watch first, so that a deletion during the repair is not missed.
         self.watch_state(&path);
         let restored = self.lock_again(&path).and_then(|()| self.note_again(&path));
         self.state.due = restored.is_err().then_some(now + RETRY_DELAY);
@@ -74,13 +79,14 @@ impl Keeper {
         let at = state.display();
         match setup::lock(state) {
             Ok(Ok(new)) => {
-                // No child that hangs in its exec shall have it.
+                // Move the lock above the starter's descriptor windows, so that a child that hangs in exec
+                // does not keep it open.
                 let mut new = OwnedFd::from(new);
                 sys::move_above(&mut new, start::low(self.owners.len()));
                 *lock = File::from(new);
                 Ok(())
             }
-            Ok(Err(pid)) => Err(format!("{at} was removed, and another woodward has it now (pid {pid})")),
+            Ok(Err(pid)) => Err(format!("{at} was removed, and another woodward is now using it (pid {pid})")),
             Err(e) => Err(format!("{at} was removed, and cannot be locked again: {e}")),
         }
     }
@@ -89,7 +95,7 @@ impl Keeper {
         if self.table.tab.as_ref().is_some_and(|tab| !is_removed(tab.file(), &Tab::place(state))) {
             return Ok(());
         }
-        // What lies there is nobody's: a backup, say.
+        // Any file at that path is stale, for example restored from a backup.
         let _ = fs::remove_file(Tab::place(state));
         let (tab, _) = Tab::open(state)
             .map_err(|e| format!("cannot save the process table in {}: {e}", state.display()))?;
@@ -103,18 +109,18 @@ impl Keeper {
     }
 }
 
-/// Tells, by becoming readable, when something in this directory is removed, or it itself.
+/// Returns an inotify descriptor that becomes readable when the directory or a file in it is deleted.
 fn removals(directory: &Path) -> Option<OwnedFd> {
     let directory = std::ffi::CString::new(directory.as_os_str().as_bytes()).ok()?;
     let what = libc::IN_DELETE | libc::IN_DELETE_SELF | libc::IN_MOVE_SELF | libc::IN_ONLYDIR;
-    // SAFETY: plain calls with a C string; the descriptor is new.
+    // SAFETY: the path is a valid C string, and the descriptor is new.
     unsafe {
         let fd = sys::owned(libc::inotify_init1(libc::IN_CLOEXEC | libc::IN_NONBLOCK)).ok()?;
         (libc::inotify_add_watch(fd.as_raw_fd(), directory.as_ptr(), what) >= 0).then_some(fd)
     }
 }
 
-/// An open file is no longer where it was.
+/// Returns whether an open file has been deleted or is no longer at `path`.
 fn is_removed(file: &File, path: &Path) -> bool {
     file.metadata().is_ok_and(|file| file.nlink() == 0) || !path.exists()
 }

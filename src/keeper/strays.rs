@@ -1,8 +1,9 @@
-//! Processes below this one that nobody minds: as PID 1 everything else in the namespace, elsewhere (as sub-reaper)
-//! all descendants. They are told with SIGTERM before this process ends, and killed when that was not enough.
+//! Finds and signals all processes below this one. For PID 1 these are all other processes in the namespace,
+//! and for a subreaper its descendants. Before this process exits, it sends them SIGTERM and, if necessary,
+//! SIGKILL.
 //!
-//! Who is there stands in `/proc`. Where that is missing, or another namespace's, PID 1 asks the kernel to reach
-//! all; elsewhere nobody can be found then.
+//! The processes are found in `/proc`. If `/proc` is missing or belongs to another namespace, PID 1 uses
+//! `kill(-1)`. A subreaper cannot find them in that case.
 
 use std::collections::{HashMap, HashSet};
 use std::os::fd::AsRawFd;
@@ -11,40 +12,42 @@ use std::time::Duration;
 use crate::process_tree::process_tree_among;
 use crate::sys;
 
-/// Walks over `/proc` for one telling: who is born during one is met in the next. The dead are waited for in between: a fork bomb
-/// would else fill the table of processes meanwhile.
+/// The maximum number of `/proc` scans for one signal. A process that is forked during one scan is found by
+/// the next. Zombies are reaped between scans, because a fork bomb would otherwise fill the process table.
 const WALKS: usize = 8;
-/// The kernel's flag of its own threads.
+/// The process flag that marks kernel threads.
 const KTHREAD: u64 = 0x0020_0000;
 
-/// A living process.
+/// A running process.
 struct Process {
     pid: i32,
     parent: i32,
     stopped: bool,
-    /// Since when, in ticks: with the number, its identity.
+    /// The start time in clock ticks. Together with the PID, it identifies the process.
     since: u64,
 }
 
-/// Whom a telling has reached.
+/// Signals all descendants, and remembers which ones have been signalled.
 #[derive(Default)]
 pub(crate) struct Strays {
     told: HashSet<i32>,
 }
 
 impl Strays {
-    /// Sends `signal` to every process there is, whoever was told before or not. False: nobody can be found.
+    /// Sends `signal` to every descendant, including those that were signalled before. Returns false if the
+    /// processes cannot be found.
     pub fn tell_all(&mut self, signal: i32, reap: impl Fn()) -> bool {
         self.told.clear();
         self.tell_new(signal, reap)
     }
 
-    /// Sends `signal` to whoever has not been told yet. False: nobody can be found.
+    /// Sends `signal` to the descendants that have not been signalled yet. Returns false if the processes
+    /// cannot be found.
     pub fn tell_new(&mut self, signal: i32, reap: impl Fn()) -> bool {
         for _ in 0..WALKS {
             reap();
             let Some(processes) = below() else {
-                // SAFETY: plain call: everything but this process.
+                // SAFETY: the call takes no pointers. It signals every process but this one.
                 return std::process::id() == 1 && unsafe { libc::kill(-1, signal) } == 0;
             };
             let new: Vec<Process> = processes.into_iter().filter(|p| !self.told.contains(&p.pid)).collect();
@@ -54,7 +57,7 @@ impl Strays {
             for process in &new {
                 send(process, signal);
                 if process.stopped {
-                    // It could not act on it.
+                    // A stopped process cannot handle the signal until it is continued.
                     send(process, libc::SIGCONT);
                 }
             }
@@ -64,18 +67,19 @@ impl Strays {
     }
 }
 
-/// SIGKILL to everything.
+/// Sends SIGKILL to all descendants.
 pub(crate) fn kill(reap: impl Fn()) {
     if std::process::id() == 1 {
-        // SAFETY: plain call: everything but this process.
+        // SAFETY: the call takes no pointers. It signals every process but this one.
         unsafe { libc::kill(-1, libc::SIGKILL) };
     } else {
         Strays::default().tell_new(libc::SIGKILL, reap);
     }
 }
 
-/// SIGKILL to those below this process in whose environment a variable begins with one of `marks`, and to those who belong to
-/// them: whoever has executed woodward may have children of its own.
+/// Kills the descendants that have an environment variable starting with one of `marks`, and the processes
+/// related to them. Other descendants are spared, because the program that executed woodward may have had
+/// children of its own.
 pub(crate) fn kill_marked(marks: &[Vec<u8>]) {
     for walk in 0..WALKS {
         let mut left = below().unwrap_or_default();
@@ -85,21 +89,22 @@ pub(crate) fn kill_marked(marks: &[Vec<u8>]) {
             return;
         }
         left.iter().for_each(|process| send(process, libc::SIGKILL));
-        // They take a moment to die, and longer on a busy machine.
+        // Killed processes take a moment to exit, and longer on a busy machine.
         sys::pause(Duration::from_millis(1 << walk));
     }
 }
 
-/// Is anybody left? The dead must have been waited for.
+/// Returns whether any descendant is left. Zombies must be reaped before this is called.
 pub(crate) fn any() -> bool {
     if std::process::id() == 1 {
         if let Some(processes) = below() {
             return !processes.is_empty();
         }
-        // SAFETY: plain call: asks.
+        // SAFETY: the call takes no pointers, and signal 0 only checks for processes.
         return unsafe { libc::kill(-1, 0) } == 0;
     }
-    // Whoever is below is a child, or below one. SAFETY: all zeros is a valid value; WNOWAIT takes nothing away.
+    // If there is any descendant, there is also a child. SAFETY: a zeroed `siginfo_t` is valid, and `WNOWAIT`
+    // does not reap the child.
     unsafe {
         let mut info: libc::siginfo_t = std::mem::zeroed();
         libc::waitid(libc::P_ALL, 0, &mut info, libc::WEXITED | libc::WNOHANG | libc::WNOWAIT) == 0
@@ -107,12 +112,14 @@ pub(crate) fn any() -> bool {
 }
 
 fn send(process: &Process, signal: i32) {
-    // SAFETY: plain calls. Another process may have the number meanwhile, so it is looked at again once it is held.
+    // The PID may have been reused, so the start time is checked again after opening the pidfd. SAFETY: a
+    // null `siginfo_t` pointer is allowed.
     unsafe {
         let held = sys::owned(libc::syscall(libc::SYS_pidfd_open, process.pid, 0) as i32);
         let same = read(process.pid).is_some_and(|now| now.since == process.since);
         let Ok(held) = held else {
-            // Gone, or a container engine older than the call forbids it: by its number, looked at just now.
+            // The process is gone, or an old container runtime blocks `pidfd_open`. Fall back to the PID,
+            // which was just checked.
             if same {
                 sys::kill(process.pid, signal, false);
             }
@@ -125,7 +132,7 @@ fn send(process: &Process, signal: i32) {
     }
 }
 
-/// `None`: there is no `/proc` of this namespace.
+/// Lists the running descendants, or returns `None` if there is no `/proc` for this PID namespace.
 fn below() -> Option<Vec<Process>> {
     let own = std::process::id() as i32;
     let name = std::fs::read_link("/proc/self").ok()?;
@@ -138,7 +145,8 @@ fn below() -> Option<Vec<Process>> {
     if own != 1 {
         let parents: HashMap<i32, i32> = processes.iter().map(|p| (p.pid, p.parent)).collect();
         let is_below = |mut pid: i32| {
-            // As many steps as there are processes: parents may change while they are read.
+            // Limit the steps to the number of processes. Parents can change during the scan, which could
+            // form a cycle.
             for _ in 0..parents.len() {
                 match parents.get(&pid) {
                     Some(parent) if *parent == own => return true,
@@ -153,11 +161,11 @@ fn below() -> Option<Vec<Process>> {
     Some(processes)
 }
 
-/// One process, unless it is dead or a thread of the kernel.
+/// Reads a process from `/proc`. Returns `None` if it has exited or is a kernel thread.
 fn read(pid: i32) -> Option<Process> {
     let mut text = [0; sys::STAT];
     let stat = sys::stat(pid, &mut text)?;
-    // The name in it is any bytes: in Latin-1, or cut in the middle of a letter.
+    // The process name may not be valid UTF-8: it can be Latin-1, or cut off in the middle of a character.
     parse(pid, &String::from_utf8_lossy(stat))
 }
 
@@ -167,7 +175,8 @@ fn parse(pid: i32, stat: &str) -> Option<Process> {
     fields.iter_mut().zip(told).for_each(|(field, text)| *field = text);
     let number = |n: usize| fields.get(n)?.parse::<u64>().ok();
     let state = fields[0];
-    // Where `main` has ended by pthread_exit(3) the others of its threads go on.
+    // If `main` has called pthread_exit(3), the process shows as a zombie while its other threads keep
+    // running.
     let living = (!matches!(state, "Z" | "X") || number(17)? > 1) && number(6)? & KTHREAD == 0;
     living.then_some(Process {
         pid,
@@ -183,8 +192,8 @@ mod tests {
 
     #[test]
     fn a_process_is_found_whatever_its_name_is_written_in() {
-        // A thread has a place of its own in `/proc`, under its own name.
-        // SAFETY: a C string, and a plain call.
+        // A thread has its own entry in `/proc`, with its own name.
+        // SAFETY: the name is a valid C string.
         let thread = unsafe {
             libc::prctl(libc::PR_SET_NAME, c"Gr\xf6\xdfe".as_ptr());
             libc::syscall(libc::SYS_gettid) as i32

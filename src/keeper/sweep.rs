@@ -1,4 +1,4 @@
-//! What is left of a run that nobody serves any more, and that nobody is to go on with.
+//! Stops the processes of a run whose keeper is gone, when no new keeper is going to adopt them.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -10,12 +10,19 @@ use crate::process_tree::process_tree;
 use crate::saved_table::{self, Stage, Tab};
 use crate::{setup, sys};
 
-/// Who is being forked while it is killed is found at the next look.
+/// The maximum number of `/proc` scans. A process that is forked during one round of kills is found by the
+/// next scan.
 const LOOKS: usize = 100;
 
-/// Ends the main processes a keeper of this state directory has left: SIGTERM, those started last first, SIGKILL to
-/// those that live on after `within`. `rest` is called then, to end what they have left behind, before the table is
-/// emptied. How many there were; `Err` inside: a keeper serves them, its process id.
+/// Stops the processes that a previous keeper left in this state directory:
+///
+/// 1. Sends them SIGTERM in reverse start order.
+/// 2. Sends SIGKILL to those that are still running after `within`.
+/// 3. Calls `rest`, which should kill the processes that they left behind.
+/// 4. Clears the saved table.
+///
+/// Returns the number of processes that were running. If a keeper is still using the directory, the inner
+/// error is its PID.
 pub fn sweep(state: &Path, within: Duration, rest: impl FnOnce()) -> io::Result<Result<usize, i32>> {
     let _lock = match setup::lock(state)? {
         Ok(lock) => lock,
@@ -38,7 +45,7 @@ pub fn sweep(state: &Path, within: Duration, rest: impl FnOnce()) -> io::Result<
         }
     }
     rest();
-    // Without control groups: whoever is left in their sessions.
+    // Without cgroups, the remaining processes are found by their sessions.
     let noted = past.iter().filter(|(at, mark)| *at != saved_table::DAEMON && mark.stage == Stage::Alive);
     end_sessions(noted.map(|(_, mark)| &mark.identity));
     for (at, mut mark) in past {
@@ -48,7 +55,8 @@ pub fn sweep(state: &Path, within: Duration, rest: impl FnOnce()) -> io::Result<
     Ok(Ok(left.iter().filter(|(daemon, ..)| !daemon).count()))
 }
 
-/// SIGKILL to everybody in the sessions that these lead or have led, whose numbers are theirs or nobody's.
+/// Kills all processes in the sessions that `leaders` created. A leader whose PID now belongs to another
+/// process is skipped.
 pub(crate) fn end_sessions<'i>(leaders: impl Iterator<Item = &'i Identity>) {
     let leads = |identity: &&Identity| {
         identity.pid > 1 && (identity.open().is_some() || Stat::of(identity.pid).is_none())
@@ -63,7 +71,7 @@ pub(crate) fn end_sessions<'i>(leaders: impl Iterator<Item = &'i Identity>) {
             return;
         }
         left.into_iter().for_each(|pid| sys::kill(pid, libc::SIGKILL, false));
-        // They take a moment to die.
+        // Killed processes take a moment to exit.
         sys::pause(Duration::from_millis(1));
     }
 }

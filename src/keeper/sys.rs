@@ -1,19 +1,19 @@
-//! System calls: raw ones for the child, which shares the keeper's memory and must not touch libc's `errno`,
-//! and small safe wrappers for the keeper's loop.
+//! System calls. The raw calls are for the child, which shares the keeper's memory and must not touch libc's
+//! `errno`. The small safe wrappers are for the keeper's event loop.
 
 use std::io::{self, Read};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::time::Duration;
 
-/// One raw system call; negative: `-errno`.
+/// Makes a system call without libc. A negative result is `-errno`.
 ///
 /// # Safety
-/// As the system call itself.
+/// The arguments must be valid for the system call.
 #[inline(always)]
 pub(crate) unsafe fn raw(number: libc::c_long, args: [usize; 5]) -> isize {
     let result: isize;
     let [a, b, c, d, e] = args;
-    // SAFETY: the kernel's calling convention; the caller answers for the call.
+    // SAFETY: this follows the kernel's calling convention, and the caller vouches for the arguments.
     unsafe {
         #[cfg(target_arch = "x86_64")]
         std::arch::asm!("syscall", inlateout("rax") number as isize => result, in("rdi") a, in("rsi") b, in("rdx") c,
@@ -25,11 +25,11 @@ pub(crate) unsafe fn raw(number: libc::c_long, args: [usize; 5]) -> isize {
     result
 }
 
-/// A clone whose child begins in `entry(argument)` on another stack and never comes back. `args` are those of
-/// the system call `number`, which must put the child on that stack. Negative: `-errno`.
+/// Makes the clone system call `number` with `args`, and runs `entry(argument)` in the child. The arguments
+/// must give the child its own stack. A negative result is `-errno`.
 ///
 /// # Safety
-/// `entry` must never return, and stay away from everything its parent may use meanwhile.
+/// `entry` must never return, and must not touch anything that the parent may be using.
 #[inline(never)]
 pub(crate) unsafe fn clone_into(
     number: libc::c_long,
@@ -39,7 +39,7 @@ pub(crate) unsafe fn clone_into(
 ) -> isize {
     let result: isize;
     let [a, b, c, d, e] = args;
-    // SAFETY: the parent runs on unchanged; the child has a stack of its own and jumps off it at once.
+    // SAFETY: the parent continues unchanged. The child has its own stack and calls `entry` immediately.
     unsafe {
         #[cfg(target_arch = "x86_64")]
         std::arch::asm!(
@@ -70,18 +70,18 @@ pub(crate) unsafe fn clone_into(
     result
 }
 
-/// The result of a libc call, or `errno`.
+/// Converts the result of a libc call, turning a negative value into the error in `errno`.
 pub(crate) fn check(result: i32) -> io::Result<i32> {
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) }
 }
 
-/// The same for calls that make a descriptor.
+/// Like [`check`], for calls that return a new descriptor.
 pub(crate) fn owned(result: i32) -> io::Result<OwnedFd> {
-    // SAFETY: a new descriptor that nobody else knows.
+    // SAFETY: the descriptor is new and has no other owner.
     check(result).map(|fd| unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
-/// Nanoseconds of the monotonic clock.
+/// Returns the monotonic clock time in nanoseconds.
 pub(crate) fn now() -> u64 {
     let mut t = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: writes to `t`.
@@ -89,39 +89,40 @@ pub(crate) fn now() -> u64 {
     t.tv_sec as u64 * 1_000_000_000 + t.tv_nsec as u64
 }
 
-/// `fd` at exactly `number`, closed on exec.
+/// Duplicates `fd` to exactly `number`, with close-on-exec set.
 pub(crate) fn copy_to(fd: RawFd, number: RawFd) -> io::Result<()> {
-    // SAFETY: plain call; `number` is one of the keeper's own.
+    // SAFETY: the call takes no pointers, and the keeper owns `number`.
     check(unsafe { libc::dup3(fd, number, libc::O_CLOEXEC) }).map(drop)
 }
 
-/// A copy of `fd` at `least` or above, closed on exec.
+/// Duplicates `fd` to a number of at least `least`, with close-on-exec set.
 pub(crate) fn copy_above(fd: RawFd, least: RawFd) -> io::Result<OwnedFd> {
-    // SAFETY: plain call.
+    // SAFETY: the call takes no pointers.
     owned(unsafe { libc::fcntl(fd, libc::F_DUPFD_CLOEXEC, least) })
 }
 
-/// Whether this descriptor is closed at an exec.
+/// Sets or clears the close-on-exec flag of a descriptor.
 pub(crate) fn close_on_exec(fd: RawFd, close: bool) {
-    // SAFETY: plain call.
+    // SAFETY: the call takes no pointers.
     unsafe { libc::fcntl(fd, libc::F_SETFD, if close { libc::FD_CLOEXEC } else { 0 }) };
 }
 
-/// Closes all descriptors from `least` on at an exec.
+/// Marks all descriptors from `least` upward as close-on-exec.
 pub(crate) fn close_all_on_exec(least: RawFd) {
     const CLOEXEC: libc::c_uint = 4;
-    // SAFETY: plain call.
+    // SAFETY: the call takes no pointers.
     if unsafe { libc::syscall(libc::SYS_close_range, least as libc::c_uint, libc::c_uint::MAX, CLOEXEC) } == 0
     {
         return;
     }
-    // Before Linux 5.11, and where a container forbids it: one by one. Without `/proc` those that are inherited stay.
+    // Before Linux 5.11, or if a container blocks the call, mark them one by one. Without `/proc`, inherited
+    // descriptors stay unmarked.
     let numbers = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
     let open: Vec<RawFd> = numbers.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
     open.into_iter().filter(|&fd| fd >= least).for_each(|fd| close_on_exec(fd, true));
 }
 
-/// Gives a descriptor a number not below `least`, if there is one.
+/// Renumbers a descriptor to `least` or above, if such a number is free.
 pub(crate) fn move_above(fd: &mut OwnedFd, least: RawFd) {
     if fd.as_raw_fd() < least
         && let Ok(above) = copy_above(fd.as_raw_fd(), least)
@@ -130,65 +131,66 @@ pub(crate) fn move_above(fd: &mut OwnedFd, least: RawFd) {
     }
 }
 
-/// A pipe: reader, writer.
+/// Creates a pipe and returns its read end and its write end.
 pub(crate) fn pipe() -> io::Result<(OwnedFd, OwnedFd)> {
     let mut ends = [0; 2];
     // SAFETY: writes to `ends`.
     check(unsafe { libc::pipe2(ends.as_mut_ptr(), libc::O_CLOEXEC) })?;
-    // SAFETY: both are new.
+    // SAFETY: both descriptors are new.
     Ok(unsafe { (OwnedFd::from_raw_fd(ends[0]), OwnedFd::from_raw_fd(ends[1])) })
 }
 
-/// A pair of non-blocking `SOCK_SEQPACKET` sockets.
+/// Creates a pair of non-blocking `SOCK_SEQPACKET` sockets.
 pub(crate) fn channel() -> io::Result<(OwnedFd, OwnedFd)> {
     let mut ends = [0; 2];
     let kind = libc::SOCK_SEQPACKET | libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
     // SAFETY: writes to `ends`.
     check(unsafe { libc::socketpair(libc::AF_UNIX, kind, 0, ends.as_mut_ptr()) })?;
-    // SAFETY: both are new.
+    // SAFETY: both descriptors are new.
     Ok(unsafe { (OwnedFd::from_raw_fd(ends[0]), OwnedFd::from_raw_fd(ends[1])) })
 }
 
-/// Opens `path`, closed on exec.
+/// Opens `path` with close-on-exec set.
 pub(crate) fn open(path: &std::ffi::CStr, flags: i32) -> io::Result<OwnedFd> {
-    // SAFETY: a C string.
+    // SAFETY: the path is a valid C string.
     owned(unsafe { libc::open(path.as_ptr(), flags | libc::O_CLOEXEC) })
 }
 
-/// Room for what `/proc/PID/stat` says.
+/// The buffer size for the contents of `/proc/PID/stat`.
 pub(crate) const STAT: usize = 1024;
 
-/// The text of `/proc/PID/stat`, with one call: whoever kills those that fork has to read faster than they are made.
+/// Reads `/proc/PID/stat` with a single `read` call. To kill processes that keep forking, the scan must be
+/// faster than they are.
 pub(crate) fn stat(pid: i32, text: &mut [u8; STAT]) -> Option<&[u8]> {
     let length = std::fs::File::open(format!("/proc/{pid}/stat")).ok()?.read(text).ok()?;
     text.get(..length)
 }
 
-/// Sends a signal to a process, or with `group` to its process group. Only for children that are not reaped
-/// yet: no other process can have their number.
+/// Sends a signal to a process or, with `group`, to its process group. This is safe from PID reuse only for
+/// children that have not been reaped yet.
 pub(crate) fn kill(pid: i32, signal: i32, group: bool) {
     if pid > 1 {
-        // SAFETY: plain call.
+        // SAFETY: the call takes no pointers.
         unsafe { libc::kill(if group { -pid } else { pid }, signal) };
     }
 }
 
-/// Standard input, output and error are `/dev/null` from now on.
+/// Redirects standard input, output and error to `/dev/null`.
 pub(crate) fn let_go_of_standard() {
     if let Ok(null) = open(c"/dev/null", libc::O_RDWR) {
         for standard in 0..=2 {
-            // SAFETY: plain call; nothing in this process owns these three.
+            // SAFETY: the call takes no pointers, and nothing in this process owns these three descriptors.
             unsafe { libc::dup2(null.as_raw_fd(), standard) };
         }
     }
 }
 
-/// What `epoll` is told of each descriptor, and gives back.
+/// An epoll instance. Each descriptor is registered with a `u64` that is returned with its events.
 pub(crate) struct Epoll(OwnedFd);
 
 impl Epoll {
     pub fn new() -> io::Result<Epoll> {
-        // SAFETY: plain call.
+        // SAFETY: the call takes no pointers.
         owned(unsafe { libc::epoll_create1(libc::EPOLL_CLOEXEC) }).map(Epoll)
     }
 
@@ -210,13 +212,14 @@ impl Epoll {
         self.control(libc::EPOLL_CTL_MOD, fd, events, data)
     }
 
-    /// Always before the descriptor is closed: a copy in a child that has not executed yet would keep it
-    /// alive here.
+    /// Unregisters a descriptor. Always call this before closing it, because a child that has not reached
+    /// exec may have a copy that would keep the registration alive.
     pub fn remove(&self, fd: RawFd) {
         let _ = self.control(libc::EPOLL_CTL_DEL, fd, 0, 0);
     }
 
-    /// Waits; `None`: for ever. Kernels before 5.11 count whole milliseconds.
+    /// Waits for events and returns how many there are. A timeout of `None` waits forever. Before Linux 5.11,
+    /// the timeout is rounded up to whole milliseconds.
     pub fn wait(&self, events: &mut [libc::epoll_event], timeout: Option<Duration>) -> usize {
         let spec = timeout.map(|t| libc::timespec {
             tv_sec: t.as_secs() as libc::time_t,
@@ -236,30 +239,30 @@ impl Epoll {
                 8usize,
             )
         };
-        // Container engines older than the call forbid what they do not know.
+        // Old kernels lack this call, and old container runtimes block calls that they do not know.
         if n < 0 && matches!(io::Error::last_os_error().raw_os_error(), Some(libc::ENOSYS | libc::EPERM)) {
             let millis = timeout.map_or(-1, |t| t.as_micros().div_ceil(1000).min(1 << 30) as i32);
-            // SAFETY: as above.
+            // SAFETY: writes at most `length` events.
             n = unsafe { libc::epoll_wait(fd, at, length, millis) }.into();
         }
         usize::try_from(n).unwrap_or(0)
     }
 }
 
-// ---- processes by descriptor ----------------------------------------------------------------------------------------
+// ---- pidfds ----
 
-/// The process that has this number now.
+/// Opens a pidfd for the process that currently has this PID.
 pub(crate) fn pidfd(pid: i32) -> Option<OwnedFd> {
-    // SAFETY: plain call; the descriptor is new.
+    // SAFETY: the call takes no pointers.
     let fd = unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) };
     owned(fd as i32).ok()
 }
 
-/// The number of a pidfd's inode, never used twice between two boots; `None`: this kernel (before 6.9) has one
-/// inode for all.
+/// Returns the inode number of a pidfd, which is unique until the next boot. Returns `None` before Linux 6.9,
+/// where all pidfds share one inode.
 pub(crate) fn pidfd_inode(pidfd: RawFd) -> Option<u64> {
     const PIDFS: i64 = 0x5049_4446;
-    // SAFETY: all zeros is a valid value for both; the calls write to them.
+    // SAFETY: both structures are valid when zeroed, and the calls write only to them.
     unsafe {
         let mut system: libc::statfs = std::mem::zeroed();
         let mut file: libc::stat = std::mem::zeroed();
@@ -270,32 +273,34 @@ pub(crate) fn pidfd_inode(pidfd: RawFd) -> Option<u64> {
     }
 }
 
-/// Sends a signal to a process, or with `group` to the process group it leads (or led). False: the kernel cannot.
+/// Sends a signal to a process or, with `group`, to the process group that it created. Returns false if the
+/// kernel does not support this.
 pub(crate) fn signal(pidfd: RawFd, signal: i32, group: bool) -> bool {
     const PROCESS_GROUP: usize = 1 << 2;
     let flags = if group { PROCESS_GROUP } else { 0 };
-    // SAFETY: plain call.
+    // SAFETY: a null `siginfo_t` pointer is allowed.
     let sent = unsafe { libc::syscall(libc::SYS_pidfd_send_signal, pidfd, signal, 0usize, flags) == 0 };
     sent || !matches!(io::Error::last_os_error().raw_os_error(), Some(libc::ENOSYS | libc::EINVAL))
 }
 
 pub(crate) fn pause(time: Duration) {
-    // SAFETY: only waits.
+    // SAFETY: with no descriptors, the call only sleeps.
     unsafe { libc::poll(std::ptr::null_mut(), 0, time.as_millis() as libc::c_int) };
 }
 
-/// Is there something to be read (of a pidfd: has it ended), within this time?
+/// Waits up to `within` and returns whether `fd` is readable. A pidfd is readable once its process has
+/// exited.
 pub(crate) fn readable(fd: RawFd, within: Duration) -> bool {
     let mut poll = libc::pollfd { fd, events: libc::POLLIN, revents: 0 };
     // SAFETY: writes to `poll`.
     unsafe { libc::poll(&mut poll, 1, within.as_millis() as libc::c_int) == 1 && poll.revents != 0 }
 }
 
-/// How a process that has been reaped had ended, as `wait` would tell it; `None`: not reaped, or the kernel
-/// (before 6.15) does not keep it.
+/// Returns the exit status of a reaped process, in the format of `wait`. Returns `None` if the process has
+/// not been reaped, and before Linux 6.15, which does not keep the status.
 pub(crate) fn exit_of(pidfd: RawFd) -> Option<i32> {
     const EXIT: u64 = 1 << 3;
-    /// The kernel's `struct pidfd_info` as far as its first version goes.
+    /// The first version of the kernel's `struct pidfd_info`.
     #[repr(C)]
     #[derive(Default)]
     struct Info {
@@ -312,7 +317,7 @@ pub(crate) fn exit_of(pidfd: RawFd) -> Option<i32> {
     (result == 0 && info.mask & EXIT != 0).then_some(info.numbers[11] as i32)
 }
 
-/// Nanoseconds of the boot clock.
+/// Returns the boot clock time in nanoseconds.
 pub(crate) fn since_boot() -> u64 {
     let mut t = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: writes to `t`.
@@ -320,7 +325,7 @@ pub(crate) fn since_boot() -> u64 {
     t.tv_sec as u64 * 1_000_000_000 + t.tv_nsec as u64
 }
 
-/// Nanoseconds of the wall clock since 1970.
+/// Returns the wall clock time in nanoseconds since the Unix epoch.
 pub(crate) fn wall() -> i64 {
     let mut t = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: writes to `t`.
@@ -328,16 +333,16 @@ pub(crate) fn wall() -> i64 {
     t.tv_sec * 1_000_000_000 + t.tv_nsec
 }
 
-/// Nanoseconds of a clock tick.
+/// Returns the length of a clock tick in nanoseconds.
 pub(crate) fn tick() -> u64 {
-    // SAFETY: plain call.
+    // SAFETY: the call takes no pointers.
     let per_second = unsafe { libc::sysconf(libc::_SC_CLK_TCK) };
     1_000_000_000 / u64::try_from(per_second).unwrap_or(100).max(1)
 }
 
-/// May this process see everything of others?
+/// Returns whether the effective user is root, who may inspect all other processes.
 pub(crate) fn is_root() -> bool {
-    // SAFETY: plain call.
+    // SAFETY: the call takes no arguments.
     unsafe { libc::geteuid() == 0 }
 }
 
@@ -368,10 +373,10 @@ mod tests {
     fn inherited_descriptors_are_closed_on_exec_without_close_range_too() {
         for errno in [libc::ENOSYS, libc::EINVAL, libc::EPERM] {
             let flags = crate::older::kernel(&[(libc::SYS_close_range, errno)], || {
-                // SAFETY: a plain call; the descriptor is new and high, where no other test has one.
+                // SAFETY: the descriptor is new, and its number is too high for other tests to use.
                 let inherited = owned(unsafe { libc::fcntl(2, libc::F_DUPFD, 700) }).expect("a descriptor");
                 close_all_on_exec(inherited.as_raw_fd());
-                // SAFETY: plain call.
+                // SAFETY: the call takes no pointers.
                 unsafe { libc::fcntl(inherited.as_raw_fd(), libc::F_GETFD) }
             });
             assert_eq!(flags, libc::FD_CLOEXEC, "close_range answers {errno}");

@@ -1,12 +1,12 @@
-//! Whoever started woodward, as far as it helps it to survive: systemd's fd store and its watchdog.
+//! Support for systemd's fd store and service watchdog.
 //!
-//! Every main process is put into the store as its pidfd, under `woodward-SLOT-GENERATION`, and taken out when it
-//! has been reaped. When this keeper is killed, the store keeps the pidfds, and as long as somebody has one open the
-//! kernel (6.15 and later) remembers how its process ended: so the next keeper knows it too. The store is only used
-//! when `FDSTORE` tells how large it is, as systemd does from 254 on.
+//! The pidfd of every main process is put into the fd store as `woodward-SLOT-GENERATION`, and removed when
+//! the process has been reaped. If the keeper is killed, the store keeps the pidfds open. Linux 6.15 and
+//! later keep a process's exit status while its pidfd is open, so the next keeper can still read it. The
+//! store is used only if `FDSTORE` gives its size, as systemd 254 and later do.
 //!
-//! Nothing waits for systemd: what cannot be sent now is sent later, in order, states before descriptors. `WATCHDOG=1` is
-//! sent as long as the daemon answers.
+//! The keeper never waits for systemd. Messages that cannot be sent now are sent later in order, state
+//! messages before descriptors. `WATCHDOG=1` is sent as long as the daemon answers pings.
 
 use std::collections::VecDeque;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
@@ -17,16 +17,16 @@ use crate::setup::Listener;
 use crate::sys;
 
 const NAME: &str = "woodward-";
-/// Between two attempts while there is no room.
+/// The delay between attempts while systemd's socket is full.
 const RETRY_DELAY: u64 = SECOND / 50;
-/// More than this waits for nobody: the rest stays unknown to the store.
+/// The maximum number of queued fd store updates. Further updates are dropped.
 const MAX_QUEUE: usize = 64 << 10;
 
-/// What is to be told.
+/// The pending fd store updates and the watchdog schedule.
 #[derive(Default)]
 pub(crate) struct Store {
     used: bool,
-    /// Slot, generation, whether it is put or removed.
+    /// The pending updates: slot, generation, and whether to add (true) or remove the pidfd.
     queue: VecDeque<(u32, u64, bool)>,
     again: Option<u64>,
     watchdog: Option<Watchdog>,
@@ -37,7 +37,7 @@ struct Watchdog {
     next: u64,
 }
 
-/// A process that was in the store.
+/// A pidfd that was received from the fd store.
 pub(crate) struct Held {
     pub slot: u32,
     pub generation: u64,
@@ -45,7 +45,7 @@ pub(crate) struct Held {
 }
 
 impl Store {
-    /// As this process was told by its environment.
+    /// Reads the fd store and watchdog settings from the environment.
     pub fn new(now: u64) -> Store {
         let number = |name: &str| std::env::var(name).ok()?.parse::<u64>().ok();
         let ours = number("WATCHDOG_PID").is_none_or(|pid| pid == u64::from(std::process::id()));
@@ -56,7 +56,8 @@ impl Store {
     }
 }
 
-/// What comes back from the store. To be called before descriptors are opened; `least`: lower numbers are for starts.
+/// Takes the pidfds that systemd passed back from the fd store. Call this before opening other descriptors.
+/// They are moved to `least` or above, because the starter needs the lower numbers.
 pub(crate) fn held(least: RawFd) -> Vec<Held> {
     let ours = std::env::var("LISTEN_PID").is_ok_and(|pid| pid == std::process::id().to_string());
     let names = std::env::var("LISTEN_FDNAMES").unwrap_or_default();
@@ -68,7 +69,7 @@ pub(crate) fn held(least: RawFd) -> Vec<Held> {
     let held = names.filter_map(|(n, name)| {
         let (slot, generation) = name.strip_prefix(NAME)?.split_once('-')?;
         let (slot, generation) = (slot.parse().ok()?, generation.parse().ok()?);
-        // SAFETY: systemd has opened it for this process, and nobody else here takes those of this name.
+        // SAFETY: systemd passed this descriptor, and no other code takes descriptors with this name.
         let mut pidfd = unsafe { OwnedFd::from_raw_fd(3 + n as RawFd) };
         sys::move_above(&mut pidfd, least);
         Some(Held { slot, generation, pidfd })
@@ -77,14 +78,14 @@ pub(crate) fn held(least: RawFd) -> Vec<Held> {
 }
 
 impl Keeper {
-    /// A process has been cloned; helpers are not worth it.
+    /// Queues the pidfd of a new main process for the fd store. Helper processes are not worth storing.
     pub fn store(&mut self, slot: u32) {
         if let Some(entry) = self.table.get(slot).filter(|entry| entry.is_main()) {
             self.queue(slot, entry.generation, true);
         }
     }
 
-    /// It has been reaped.
+    /// Queues the removal of a reaped process's pidfd from the fd store.
     pub fn unstore(&mut self, slot: u32, generation: u64) {
         self.queue(slot, generation, false);
     }
@@ -96,7 +97,8 @@ impl Keeper {
         }
     }
 
-    /// Those that were in the store and are not what lives now: nobody needs them any more.
+    /// Brings the fd store in line with the table: removes the pidfds of processes that are gone, and adds
+    /// any that are missing.
     pub fn compare_store(&mut self, held: &[(u32, u64)]) {
         let lives =
             |keeper: &Keeper, slot: u32| keeper.table.get(slot).filter(|e| e.lives()).map(|e| e.generation);
@@ -112,7 +114,7 @@ impl Keeper {
         }
     }
 
-    /// When there is something to be told.
+    /// Returns when the next message to systemd is due.
     pub fn store_due(&self) -> Option<u64> {
         let waits = !self.store.queue.is_empty() || self.listener.as_ref().is_some_and(Listener::has_waiting);
         let queue = waits.then(|| self.store.again.unwrap_or(0));
@@ -120,7 +122,7 @@ impl Keeper {
         queue.into_iter().chain(watchdog).min()
     }
 
-    /// Tells it.
+    /// Sends the watchdog keep-alive if it is due, then the queued state messages and fd store updates.
     pub fn tell_store(&mut self, now: u64) {
         if self.store.watchdog.as_ref().is_some_and(|watchdog| watchdog.next <= now) {
             self.answer_watchdog(now);
@@ -138,7 +140,8 @@ impl Keeper {
             let name = format!("FDNAME={NAME}{slot}-{generation}");
             let sent = if put {
                 let entry = self.table.get(slot).filter(|entry| entry.generation == generation);
-                // It has ended meanwhile: its removal will find nothing.
+                // If the process has already been reaped, there is nothing to store. Its queued removal is
+                // harmless.
                 entry.and_then(|entry| entry.pidfd.as_ref()).is_none_or(|pidfd| {
                     listener.pass(format!("FDSTORE=1\nFDPOLL=0\n{name}").as_bytes(), Some(pidfd.as_raw_fd()))
                 })
@@ -162,7 +165,7 @@ impl Keeper {
         if let Some(watchdog) = &mut self.store.watchdog {
             watchdog.next = now + watchdog.every;
         }
-        // It has until the next time to say something.
+        // The daemon must answer this ping before the next keep-alive is due.
         self.ask(now);
     }
 }

@@ -1,13 +1,16 @@
-//! The table: one entry for each name the daemon has defined, and what has to be told about it.
+//! The process table: one entry for each name that the daemon has defined.
 //!
 //! ```text
 //! idle ─Spawn─► waiting ─► starting ─► running ─► ended ─Ack─► idle
 //!                  └──────────┴──────► failed ──────────Ack──► idle
 //! ```
 //!
-//! States tell *now*. An entry whose state the daemon has to know is *pending* until it has been sent; it stays
-//! in its state until acknowledged, so a daemon that comes later finds it in the snapshot. Room for all
-//! entries is set aside at the start and used when touched.
+//! An entry holds only its current state. It is *pending* while that state still has to be sent to the
+//! daemon. An ended or failed entry keeps its state until it is acknowledged, so that a later daemon finds it
+//! in the snapshot.
+//!
+//! Address space for all entries is reserved at startup, but memory is used only when an entry is first
+//! touched.
 
 use std::collections::VecDeque;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -18,46 +21,46 @@ use crate::start::Failure;
 use crate::sys;
 use crate::wire::{self, HELPER, SLOTS, Status};
 
-/// How an entry stands.
+/// The state of a table entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
-    /// Nothing runs.
+    /// Nothing is running.
     Idle,
-    /// In the queue of those to be started.
+    /// The start is queued.
     Waiting,
-    /// Cloned; in this slot of the starter.
+    /// The process has been cloned and occupies this starter slot.
     Starting { slot: usize },
-    /// Executed.
+    /// The process has executed its program.
     Running,
-    /// Reaped, not acknowledged.
+    /// The process was reaped, and the daemon has not acknowledged that.
     Ended(Status),
-    /// Never executed, not acknowledged.
+    /// The start failed before the exec, and the daemon has not acknowledged that.
     Failed(Failure),
 }
 
-/// What a start executes.
+/// The image from which an entry's process is started.
 pub(crate) enum Image {
-    /// Until it is defined anew.
+    /// A file and the image's length. It is used for every start until the entry is redefined.
     File(OwnedFd, usize),
-    /// The next start, and no other.
+    /// An image that is used only for the next start.
     Once(Box<[u8]>),
 }
 
-/// One name.
+/// The table entry of one service or helper process.
 pub(crate) struct Entry {
-    /// None: the entry is free.
+    /// The name that the daemon assigned. Empty if the entry is free.
     name: Box<[u8]>,
     state: State,
     pending: bool,
-    /// Of the present or the last start.
+    /// The generation of the current or most recent start.
     pub generation: u64,
     pub pid: i32,
     pub identity: Identity,
-    /// As long as it is not reaped.
+    /// The pidfd, until the process is reaped.
     pub pidfd: Option<OwnedFd>,
     pub image: Option<Image>,
     pub output: Option<OwnedFd>,
-    /// Counts the starts of all entries: who came last goes first.
+    /// The position of this start among all starts. Services are stopped in reverse order.
     pub order: u64,
     pub oom_score_adjust: Option<i32>,
 }
@@ -71,38 +74,39 @@ impl Entry {
         self.state
     }
 
-    /// Defined and not forgotten.
+    /// Returns whether the entry has been defined and not yet forgotten.
     pub fn is_used(&self) -> bool {
         !self.name.is_empty()
     }
 
-    /// The main process of a service, and not a helper of it.
+    /// Returns whether this is the main process of a service, as opposed to a helper such as a hook.
     pub fn is_main(&self) -> bool {
         !self.name().contains(&HELPER)
     }
 
-    /// A process that is not reaped yet.
+    /// Returns whether the entry has a process that has not been reaped yet.
     pub fn lives(&self) -> bool {
         self.pidfd.is_some()
     }
 
-    /// To the process, or with `group` to its process group; to nobody if it is reaped.
+    /// Sends a signal to the process or, with `group`, to its process group. Does nothing once the process is
+    /// reaped.
     pub fn signal(&self, signal: i32, group: bool) {
         if let Some(pidfd) = &self.pidfd
             && !sys::signal(pidfd.as_raw_fd(), signal, group)
         {
-            // Kernels before 5.1, and of groups before 6.9.
+            // Signalling through a pidfd needs Linux 5.1, or 6.9 for a process group.
             sys::kill(self.pid, signal, group);
         }
     }
 
-    /// For the next keeper.
+    /// Returns the entry in the form that is saved for the next keeper.
     fn mark(&self, stage: Stage) -> SavedEntry {
         let (name, generation) = (self.name().to_vec(), self.generation);
         SavedEntry { name, generation, stage, identity: self.identity, order: self.order }
     }
 
-    /// As the daemon is told.
+    /// Returns the report of this entry for the daemon. `named` includes the name, as a snapshot does.
     pub fn report(&self, slot: u32, named: bool) -> wire::Report<'_> {
         let state = match self.state {
             State::Idle => wire::State::Idle,
@@ -116,12 +120,12 @@ impl Entry {
     }
 }
 
-/// All entries.
+/// The process table, indexed by slot.
 pub(crate) struct Table {
     entries: Vec<Entry>,
     pending: VecDeque<u32>,
     living: usize,
-    /// Where the next keeper finds them; `None`: there will be none.
+    /// The file that mirrors the table for the next keeper, or `None` if the table is not saved.
     pub tab: Option<Tab>,
 }
 
@@ -135,7 +139,7 @@ impl Table {
         }
     }
 
-    /// Entries so far, used or not.
+    /// Returns the number of slots allocated so far, including free ones.
     pub fn len(&self) -> usize {
         self.entries.len()
     }
@@ -148,18 +152,18 @@ impl Table {
         self.entries.get_mut(slot as usize).filter(|e| e.is_used())
     }
 
-    /// Used entries with their slots.
+    /// Returns the entries that are in use, with their slots.
     pub fn iter(&self) -> impl Iterator<Item = (u32, &Entry)> {
         self.entries.iter().enumerate().filter(|(_, e)| e.is_used()).map(|(i, e)| (i as u32, e))
     }
 
-    /// Entries with a process that is not reaped.
+    /// Returns the number of processes that have not been reaped.
     pub fn living(&self) -> usize {
         self.living
     }
 
-    /// The entry for this name at this slot, made if the slot is free; `None` if another name has it. `slot`
-    /// is below [`SLOTS`].
+    /// Returns the entry at `slot`, creating it if the slot is free. Returns `None` if the slot has a
+    /// different name. `slot` must be below [`SLOTS`].
     pub fn define(&mut self, slot: u32, name: &[u8]) -> Option<&mut Entry> {
         while self.entries.len() <= slot as usize {
             self.entries.push(Entry {
@@ -184,7 +188,7 @@ impl Table {
         (entry.name() == name).then_some(entry)
     }
 
-    /// Frees an idle entry.
+    /// Frees an entry if it is idle, and returns whether it was.
     pub fn forget(&mut self, slot: u32) -> bool {
         match self.get_mut(slot) {
             Some(entry) if entry.state == State::Idle => {
@@ -197,11 +201,12 @@ impl Table {
         }
     }
 
-    /// The one place where states are written.
+    /// Changes an entry's state, saves it, and queues a report if the daemon needs one. All state transitions
+    /// go through here.
     pub fn set(&mut self, slot: u32, state: State) {
         let entry = &mut self.entries[slot as usize];
         match (entry.state, state) {
-            // Behind an end there is another main process, if it is followed.
+            // An ended entry runs again when a `Follow` request names a new main process.
             (_, State::Starting { .. }) | (State::Ended(_), State::Running) => self.living += 1,
             (State::Starting { .. } | State::Running, State::Ended(_) | State::Failed(_)) => self.living -= 1,
             _ => {}
@@ -216,14 +221,15 @@ impl Table {
         }
     }
 
-    /// An entry of a former keeper's: its process was found, or how it ended.
+    /// Sets the initial state of an entry that was adopted from a previous keeper.
     pub fn adopt(&mut self, slot: u32, state: State) {
         self.living += usize::from(self.entries[slot as usize].lives());
         self.entries[slot as usize].state = state;
         self.note(slot);
     }
 
-    /// From here on there may be a process that nobody but its control group knows.
+    /// Saves that a clone is about to happen. If the keeper dies before it saves the PID, the next keeper
+    /// must search for the process.
     pub fn cloning(&mut self, slot: u32) {
         let entry = &mut self.entries[slot as usize];
         entry.identity = Identity { pid: 0, inode: 0, born: [sys::since_boot(), 0] };
@@ -233,7 +239,7 @@ impl Table {
         }
     }
 
-    /// The daemon that lives now; one without a number: none.
+    /// Saves the identity of the current daemon. A PID of 0 means that there is none.
     pub fn note_daemon(&mut self, identity: &Identity) {
         let stage = if identity.pid > 0 { Stage::Alive } else { Stage::Idle };
         let mark =
@@ -243,7 +249,7 @@ impl Table {
         }
     }
 
-    /// Notes everything in another file.
+    /// Switches to a new table file and saves all entries in it.
     pub fn note_all(&mut self, tab: Tab) {
         self.tab = Some(tab);
         (0..self.entries.len() as u32).for_each(|slot| {
@@ -267,7 +273,7 @@ impl Table {
         }
     }
 
-    /// The daemon has to be told how this entry stands.
+    /// Queues a report of this entry's state for the daemon.
     pub fn tell(&mut self, slot: u32) {
         let entry = &mut self.entries[slot as usize];
         if !std::mem::replace(&mut entry.pending, true) {
@@ -275,12 +281,12 @@ impl Table {
         }
     }
 
-    /// The `n`-th of the pending ones.
+    /// Returns the slot of the pending entry at index `n`.
     pub fn pending(&self, n: usize) -> Option<u32> {
         self.pending.get(n).copied()
     }
 
-    /// The first `n` of the pending ones have been sent.
+    /// Marks the first `n` pending entries as sent.
     pub fn sent(&mut self, n: usize) {
         for slot in self.pending.drain(..n) {
             self.entries[slot as usize].pending = false;

@@ -1,43 +1,45 @@
-//! The channel between keeper and daemon: what is said, byte by byte.
+//! The protocol between the keeper and the daemon.
 //!
-//! A `SOCK_SEQPACKET` pair carries messages of at most [`MESSAGE`] bytes. A message is eight bytes of which
-//! the first is the [`VERSION`], then records, each a multiple of eight bytes long:
+//! A `SOCK_SEQPACKET` pair carries messages of at most [`MESSAGE`] bytes. A message starts with an eight-byte
+//! header whose first byte is the [`VERSION`]. Records follow, each padded to a multiple of eight bytes:
 //!
 //! ```text
 //! u16 length  u8 kind  u8 descriptors  u32 slot  u64 generation  payload, zero padding
 //! ```
 //!
-//! Numbers are in the machine's own byte order: both ends are the same file. Descriptors travel with the
-//! message, in the order of its records. A *slot* is a place in the keeper's table; the daemon chooses it,
-//! the name in it says whose it is.
+//! Numbers are in native byte order, because both ends run the same binary. Descriptors are attached to the
+//! message in the order of its records. A *slot* is an index into the keeper's process table. The daemon
+//! chooses it, and the name stored in the slot identifies the service.
 //!
-//! The daemon gives [`Order`]s. The keeper answers with [`Report`]s, which tell the *present state* of a slot
-//! and not what happened to it: a report that was merged with the next one or sent twice does no harm, so the
-//! keeper needs no queue.
+//! The daemon sends requests ([`Order`]). The keeper sends [`Report`]s, which describe the *current state* of
+//! a slot instead of events. Merging or repeating reports is therefore harmless, and the keeper needs no
+//! queue.
 
-/// First byte of every message.
+/// The protocol version, which is the first byte of every message.
 pub const VERSION: u8 = 1;
-/// Bytes of the longest message.
+/// The maximum size of a message in bytes.
 pub const MESSAGE: usize = 64 << 10;
-/// Descriptors that may travel with one message.
+/// The maximum number of descriptors in one message.
 pub const DESCRIPTORS: usize = 64;
-/// Descriptors a process can get besides the three standard ones.
+/// The maximum number of descriptors that a process can inherit besides stdin, stdout and stderr.
 pub const EXTRAS: usize = 16;
-/// Bytes of the longest name.
+/// The maximum length of a name in bytes.
 pub const NAME: usize = 255;
-/// Separates the name of a service from the number of its helper.
+/// The byte that separates a service's name from the number of one of its helper processes.
 pub const HELPER: u8 = 0x1f;
-/// Without control groups: the variable that marks the processes of a generation, `path#generation`.
+/// The environment variable that marks the processes of a generation when there are no cgroups. Its value is
+/// `path#generation`.
 pub const MARK: &str = "WOODWARD_CHILD";
-/// Bytes of the longest image that travels in a message.
+/// The maximum size in bytes of an image that is sent inside a message.
 pub const IMAGE: usize = 32 << 10;
-/// Slots of the keeper's table.
+/// The number of slots in the keeper's process table.
 pub const SLOTS: usize = 16 << 10;
-/// How many descriptors the keeper holds for the daemon.
+/// The maximum number of descriptors that the keeper holds for the daemon.
 pub const MAX_HELD: usize = 4 << 10;
-/// Log pipes the keeper can hold.
+/// The maximum number of log pipes that the keeper holds.
 pub const LOGS: usize = 16 << 10;
-/// What a start fails with at the step of its control group if the process was killed there before its first instruction.
+/// The errno reported for the cgroup step if the process was killed in its cgroup before it ran its first
+/// instruction.
 pub const KILLED_ON_ENTRY: i32 = libc::EOWNERDEAD;
 
 const HEAD: usize = 16;
@@ -51,172 +53,182 @@ mod write;
 pub use read::Records;
 pub use write::Message;
 
-/// What the daemon wants.
+/// A request from the daemon to the keeper.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Order<'a> {
-    /// What a start of this slot executes. Descriptors: the [image](crate::image), the output if `output`. An
-    /// earlier definition of the same name is replaced; a slot in use by another name is not to be had.
+    /// Defines what a slot executes, replacing an earlier definition with the same name. The slot must not be
+    /// in use under another name.
+    ///
+    /// Descriptors: the [image](crate::image) file, then the output if `output` is set.
     Define {
-        /// Its slot in the table of the keeper.
+        /// The slot in the keeper's table.
         slot: u32,
-        /// Path of the child.
+        /// The path of the service.
         name: &'a [u8],
-        /// Bytes of the image.
+        /// The length of the image in bytes.
         image: u32,
-        /// Standard output and error come with it; else they are `/dev/null`.
+        /// Whether a descriptor for stdout and stderr is attached. Otherwise both go to `/dev/null`.
         output: bool,
     },
-    /// The same for one start, with the image in the message: thousands of services then cost nothing while they run, and nobody
-    /// has to make a file. Descriptor: the output if `output`.
+    /// Like [`Order::Define`], but for a single start and with the image inside the message. No file is
+    /// needed, and the keeper stores no image while the service runs, which matters with thousands of
+    /// services.
+    ///
+    /// Descriptor: the output if `output` is set.
     DefineOnce {
-        /// Its slot in the table of the keeper.
+        /// The slot in the keeper's table.
         slot: u32,
-        /// Path of the child.
+        /// The path of the service.
         name: &'a [u8],
         /// The [image](crate::image), of at most [`IMAGE`] bytes.
         image: &'a [u8],
-        /// As in [`Order::Define`].
+        /// Whether a descriptor for stdout and stderr is attached.
         output: bool,
     },
-    /// It has been started and is defined anew before the next time: the descriptors of its definition are closed, so that
-    /// thousands of services cost few.
+    /// Closes the descriptors of a slot's definition after a start, so that thousands of services need few
+    /// descriptors. The slot must be defined again before its next start.
     Undefine {
-        /// Its slot in the table of the keeper.
+        /// The slot in the keeper's table.
         slot: u32,
     },
-    /// Start it, unless something of this slot runs, or its end is not acknowledged, or the generation is not
-    /// newer than the last. Descriptors: the directory of the control group if `cgroup`, then one for each
-    /// target.
+    /// Starts the process of a slot. Refused if the slot is running, has an unacknowledged exit, or has
+    /// already seen this or a newer generation.
+    ///
+    /// Descriptors: the cgroup directory if `cgroup` is set, then one for each target.
     Spawn {
-        /// Its slot in the table of the keeper.
+        /// The slot in the keeper's table.
         slot: u32,
-        /// As what.
+        /// The generation number of this start.
         generation: u64,
-        /// A control group comes with it.
+        /// Whether a cgroup directory is attached.
         cgroup: bool,
-        /// Numbers in the child.
+        /// The numbers that the other attached descriptors get in the child.
         targets: Targets,
-        /// `NAME=value` strings, each ended by a zero byte, in front of the image's environment.
+        /// Extra `NAME=value` strings, each NUL-terminated, which are placed before the image's environment.
         additions: &'a [u8],
     },
-    /// Send a signal. Of another generation: nothing happens.
+    /// Sends a signal to the process of a slot. Ignored if the generation does not match.
     Signal {
-        /// Its slot in the table of the keeper.
+        /// The slot in the keeper's table.
         slot: u32,
-        /// Which start.
+        /// The generation to signal.
         generation: u64,
-        /// Number.
+        /// The signal number.
         signal: u8,
-        /// To its process group.
+        /// Whether to signal the whole process group.
         group: bool,
     },
-    /// Another process is the main process of this generation from now on (`MAINPID=` of sd_notify), also if the one
-    /// before has just ended. Refused if there is no such process.
+    /// Makes another process the main process of this generation (`MAINPID=` in sd_notify), even if the
+    /// previous one has just exited. Refused if the process does not exist.
     Follow {
-        /// Its slot in the table of the keeper.
+        /// The slot in the keeper's table.
         slot: u32,
-        /// Which start.
+        /// The generation whose main process changes.
         generation: u64,
-        /// The process.
+        /// The PID of the new main process.
         pid: i32,
     },
-    /// The end (or the failed start) of this generation is recorded.
+    /// Acknowledges that the daemon has recorded the exit or the failed start of this generation.
     Ack {
-        /// Its slot in the table of the keeper.
+        /// The slot in the keeper's table.
         slot: u32,
-        /// Which start.
+        /// The generation that has ended.
         generation: u64,
     },
-    /// Nothing of it runs; the slot is free.
+    /// Frees a slot. Ignored unless the slot is idle.
     Forget {
-        /// Its slot in the table of the keeper.
+        /// The slot in the keeper's table.
         slot: u32,
     },
-    /// Descriptor: `cgroup.kill` of the directory all services are in.
+    /// Lets the keeper kill all services at once. Descriptor: the `cgroup.kill` file of the cgroup that
+    /// contains them all.
     Cgroup,
-    /// Descriptors: FIFO and segment of a log pipe.
+    /// Registers a log pipe. Descriptors: its FIFO and its segment file.
     Log {
-        /// Which; chosen by the daemon, anew by each daemon.
+        /// The index of the log pipe. Each daemon chooses its own indexes.
         slot: u32,
     },
-    /// No longer that one.
+    /// Unregisters a log pipe.
     DropLog {
-        /// Its slot in the table of the keeper.
+        /// The index of the log pipe.
         slot: u32,
     },
-    /// The daemon has told all its log pipes and reads them from now on.
+    /// Announces that the daemon has registered all its log pipes and reads them from now on.
     Logs,
-    /// Answer to [`Report::Ping`].
+    /// Answers a [`Report::Ping`].
     Pong,
-    /// For whoever started the keeper (sd_notify).
+    /// Forwards an sd_notify message to the service manager that started the keeper.
     Notify {
         /// The message.
         text: &'a [u8],
     },
-    /// Descriptor: to be held under this name until [`Order::Drop`], whatever becomes of the daemon.
+    /// Stores the attached descriptor under a name until [`Order::Drop`], even across daemon restarts.
     Put {
-        /// Chosen by the daemon.
+        /// The name, which the daemon chooses.
         name: &'a [u8],
     },
-    /// No longer to be held.
+    /// Closes a stored descriptor.
     Drop {
-        /// As it was put.
+        /// The name that was given in [`Order::Put`].
         name: &'a [u8],
     },
-    /// When the daemon has ended, execute another keeper. Descriptor: its file.
+    /// Makes the keeper execute a new binary once the daemon has exited. Descriptor: the binary.
     Replace,
-    /// A term begins; one that stands is ended first. Refused if it is not greater than every one before. Of the one that stands
-    /// another hold is taken over.
+    /// Begins a new lease term, ending the active one first. Refused unless the number is higher than all
+    /// earlier ones. With the number of the active term, this only changes that term's lease time.
     Begin {
-        /// Number of the term.
+        /// The number of the term.
         term: u64,
-        /// Milliseconds a deadline may lie ahead.
+        /// The lease time: how far in the future a deadline may be, in milliseconds.
         hold: u64,
     },
-    /// This group dies with the term. Descriptors if `cgroup`: `cgroup.kill` and `cgroup.events` of the group's directory.
+    /// Binds a failover group to a term, so that its processes are killed when the term ends.
+    ///
+    /// Descriptors, if `cgroup` is set: the group's `cgroup.kill` and `cgroup.events` files.
     Bind {
-        /// First part of the names of its slots.
+        /// The group's name, which is the first component of its slots' names.
         group: &'a [u8],
-        /// Which; of another one than that which stands: refused.
+        /// The number of the term. The request is refused unless that term is active.
         term: u64,
-        /// There are control groups.
+        /// Whether the cgroup files are attached.
         cgroup: bool,
-        /// What the keeper sends with it: see [`lease::read`].
+        /// The netlink messages that the keeper sends on renewal and on expiry. See [`lease::read`].
         messages: &'a [u8],
     },
-    /// The right to run lasts until then. Refused if that is not later than now, or farther ahead than the term's hold, or
-    /// the term does not stand.
+    /// Sets the lease deadline. Refused if the term is not active, or if the deadline has passed or is more
+    /// than the lease time away.
     Arm {
-        /// Number of the term.
+        /// The number of the term.
         term: u64,
-        /// Comes back in [`Report::Lease`].
+        /// A sequence number that is echoed in [`Report::Lease`].
         number: u64,
-        /// Milliseconds of CLOCK_BOOTTIME.
+        /// The deadline, in milliseconds of `CLOCK_BOOTTIME`.
         deadline: u64,
     },
-    /// Nothing of this group runs: it is forgotten.
+    /// Forgets a failover group that no longer has any processes.
     Unbind {
-        /// Name of the group.
+        /// The name of the group.
         group: &'a [u8],
     },
-    /// The term is over now, whatever the clock says.
+    /// Ends a term immediately, regardless of its deadline.
     EndTerm {
-        /// Number of the term.
+        /// The number of the term.
         term: u64,
     },
-    /// Descriptor: a watchdog device, to be fed as long as the right to run stands, or nothing of any group runs.
+    /// Passes a watchdog device as a descriptor. The keeper feeds it while the lease is valid or no bound
+    /// group has processes.
     Watchdog {
-        /// Seconds until it resets the machine.
+        /// The number of seconds without a feed after which the device resets the machine.
         timeout: u32,
     },
-    /// When the daemon has ended, end with this code.
+    /// Makes the keeper exit once the daemon has exited.
     Exit {
-        /// Exit code.
+        /// The keeper's exit code.
         code: u8,
     },
 }
 
-/// Descriptor numbers in the child.
+/// The numbers that extra descriptors get in the child.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Targets {
     count: usize,
@@ -224,7 +236,7 @@ pub struct Targets {
 }
 
 impl Targets {
-    /// `None` if there are too many or one is a standard descriptor or unreasonably high.
+    /// Returns `None` if there are too many numbers, or if one is a standard descriptor or unreasonably high.
     pub fn new(numbers: &[u32]) -> Option<Targets> {
         if numbers.len() > EXTRAS || numbers.iter().any(|&n| !(3..=1 << 16).contains(&n)) {
             return None;
@@ -234,104 +246,105 @@ impl Targets {
         Some(targets)
     }
 
-    /// The numbers.
+    /// Returns the descriptor numbers.
     pub fn as_slice(&self) -> &[u32] {
         &self.numbers[..self.count]
     }
 }
 
-/// What the keeper says.
+/// A message from the keeper to the daemon.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Report<'a> {
-    /// First of all. Descriptor: the [page](crate::drain::Turn) that says who reads the log pipes.
+    /// The first report of the snapshot. Descriptor: the shared [page](crate::drain::Turn) that records which
+    /// process reads the log pipes.
     Hello {
-        /// The keeper's process id; 0: it is a thread of this program.
+        /// The keeper's PID. If the keeper is a thread, this is the PID of its host program.
         pid: u32,
     },
-    /// The state of a slot. In the snapshot with its name.
+    /// The current state of a slot.
     Entry {
-        /// Its slot in the table of the keeper.
+        /// The slot in the keeper's table.
         slot: u32,
-        /// Of which start; of an idle one the last.
+        /// The current generation, or the most recent one if the slot is idle.
         generation: u64,
-        /// How it stands.
+        /// The state of the slot.
         state: State,
-        /// Process id; 0 if there is none.
+        /// The PID, or 0 if there is no process.
         pid: i32,
-        /// Whose; empty after the snapshot.
+        /// The name of the slot. It is sent only in the snapshot, and is empty afterwards.
         name: &'a [u8],
     },
-    /// In the snapshot. Descriptor: what is held under this name.
+    /// Returns a stored descriptor to the daemon, as part of the snapshot.
     HeldDescriptors {
-        /// As it was put.
+        /// The name that was given in [`Order::Put`].
         name: &'a [u8],
     },
-    /// Everything has been told.
+    /// Marks the end of the snapshot.
     End,
-    /// This start was refused, or, of the present generation, another main process; the entry follows.
+    /// An [`Order::Spawn`] or an [`Order::Follow`] was refused. The slot's current state is reported next.
     Refused {
-        /// Its slot in the table of the keeper.
+        /// The slot in the keeper's table.
         slot: u32,
-        /// Refused generation.
+        /// The generation in the refused request.
         generation: u64,
     },
-    /// Unknown children reaped so far.
+    /// The keeper has reaped children that are not in its table.
     Orphans {
-        /// How many.
+        /// The total number so far.
         count: u64,
     },
-    /// The keeper got this signal.
+    /// The keeper has received a signal.
     Signalled {
-        /// Number.
+        /// The signal number.
         signal: u8,
     },
-    /// Say [`Order::Pong`].
+    /// Requests an [`Order::Pong`].
     Ping,
-    /// Whose turn it is to read the log pipes has changed: look at the page.
+    /// The reader of the log pipes has changed, so the daemon must check the shared page.
     Logs,
-    /// How the lease stands: in the snapshot, and whenever an order of it was carried out or refused, or the deadline has
-    /// passed.
+    /// The status of the lease. It is sent in the snapshot, after every lease request whether accepted or
+    /// refused, and when the deadline passes.
     Lease(lease::Standing),
-    /// In the snapshot: this group is bound.
+    /// A failover group that is bound to a term, as part of the snapshot.
     Bound {
-        /// Name of the group.
+        /// The name of the group.
         group: &'a [u8],
-        /// To which term.
+        /// The term that the group is bound to.
         term: u64,
     },
 }
 
-/// How a slot stands.
+/// The state of a slot, as it is reported to the daemon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
-    /// Defined, nothing runs, nothing to acknowledge.
+    /// The slot is defined, with nothing running and nothing to acknowledge.
     Idle,
-    /// Waits for its turn to be started, or has not executed its program yet.
+    /// The start is queued, or the process has not executed its program yet.
     Starting,
-    /// Executed.
+    /// The process has executed its program.
     Running,
-    /// Ended and reaped; not acknowledged.
+    /// The process was reaped, and the daemon has not acknowledged that.
     Ended(Status),
-    /// Never executed; not acknowledged.
+    /// The start failed before the exec, and the daemon has not acknowledged that.
     Failed {
-        /// A [`crate::image::Step`] as a number.
+        /// The number of the [`crate::image::Step`] that failed.
         step: u8,
-        /// Of that step.
+        /// The error of that step.
         errno: i32,
     },
 }
 
-/// How a process ended.
+/// The exit status of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
-    /// `exit(n)`.
+    /// The process exited with this code.
     Code(i32),
-    /// By this signal.
+    /// The process was killed by this signal.
     Signal(i32),
-    /// Somebody else waited for it.
+    /// The status is not available, because something else reaped the process.
     Unknown,
 }
 
-/// The message cannot be understood.
+/// The error for a message that cannot be decoded.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Malformed;

@@ -1,5 +1,5 @@
-//! What a start costs when the keeper holds many descriptors: microseconds per start with none and with 16
-//! 000 more.
+//! Measures whether starts get slower when the keeper has many open descriptors. Prints the microseconds per
+//! start without and with 16,000 extra descriptors.
 //!
 //! `cargo run --release -p woodward-keeper --example descriptors`
 
@@ -25,12 +25,12 @@ fn main() -> io::Result<()> {
         libc::setrlimit(libc::RLIMIT_NOFILE, &limit);
     }
     let channel = woodward_keeper::thread()?;
-    // SAFETY: this end may block.
+    // SAFETY: the call takes no pointers. It only makes this end of the channel blocking.
     unsafe { libc::fcntl(channel.as_raw_fd(), libc::F_SETFL, 0) };
     let image =
         Image { program: b"/bin/true".to_vec(), arguments: vec![b"true".to_vec()], ..Image::default() };
     let image = image.encode();
-    // SAFETY: a new descriptor.
+    // SAFETY: the descriptor is new and has no other owner.
     let mut memory =
         File::from(unsafe { OwnedFd::from_raw_fd(libc::memfd_create(c"image".as_ptr(), libc::MFD_CLOEXEC)) });
     memory.write_all(&image)?;
@@ -73,7 +73,7 @@ fn order(channel: &OwnedFd, order: &Order, descriptor: Option<&File>) {
     let mut message = Message::default();
     message.order(order);
     let mut control = [0u64; 4];
-    // SAFETY: everything the header points to lives long enough.
+    // SAFETY: the buffers that the header points to outlive the call.
     unsafe {
         let bytes = message.bytes();
         let mut piece = libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() };

@@ -1,7 +1,8 @@
-//! How late the keeper kills: microseconds from the deadline to the moment when the kernel has been told to kill, with so
-//! many busy processes beside it. As root; the load is this program's own.
+//! Measures the time from the lease deadline until the keeper has sent SIGKILL, while `BUSY` processes load
+//! the machine. The program starts these processes itself. Run it as root.
 //!
-//! `cargo run --release -p woodward-keeper --example lateness -- ROUNDS BUSY`, see `benches/failover/lateness`.
+//! `cargo run --release -p woodward-keeper --example lateness -- ROUNDS
+//! BUSY`; see `benches/failover/lateness`.
 
 #![allow(clippy::disallowed_methods, reason = "a measurement starts programs")]
 #![allow(clippy::expect_used, reason = "a measurement")]
@@ -17,7 +18,7 @@ use woodward_keeper::image::Image;
 use woodward_keeper::wire::lease::{self, Standing};
 use woodward_keeper::wire::{Message, Order, Records, Report, State, Targets};
 
-/// Milliseconds a deadline lies ahead.
+/// How far in the future each deadline is set, in milliseconds.
 const AHEAD: u64 = 40;
 
 fn main() {
@@ -34,7 +35,7 @@ fn main() {
 fn measure(rounds: &str, busy: usize) {
     let dir = std::env::temp_dir().join(format!("woodward-lateness-{}", std::process::id()));
     fs::create_dir(&dir).expect("a directory");
-    // Every other one forks all the time.
+    // Half of the load processes spin, and the other half fork continuously.
     let load =
         (0..busy).map(|n| if n % 2 == 0 { "while :; do :; done" } else { "while :; do /bin/true; done" });
     let load: Vec<_> =
@@ -59,7 +60,7 @@ fn keeper(dir: &str, rounds: &str) {
 }
 
 fn daemon(dir: &Path, rounds: u64) {
-    // SAFETY: the keeper has left it there; made to block.
+    // SAFETY: the keeper passed this descriptor, and nothing else owns it.
     let channel = unsafe {
         libc::fcntl(woodward_keeper::CHANNEL, libc::F_SETFL, 0);
         OwnedFd::from_raw_fd(woodward_keeper::CHANNEL)
@@ -75,7 +76,7 @@ fn daemon(dir: &Path, rounds: u64) {
         ..Image::default()
     };
     let image = image.encode();
-    // SAFETY: a new descriptor.
+    // SAFETY: the descriptor is new and has no other owner.
     let mut memory =
         File::from(unsafe { OwnedFd::from_raw_fd(libc::memfd_create(c"image".as_ptr(), libc::MFD_CLOEXEC)) });
     memory.write_all(&image).expect("memory");
@@ -135,7 +136,7 @@ fn daemon(dir: &Path, rounds: u64) {
     order(&channel, &Order::Exit { code: 0 }, &[]);
 }
 
-/// Milliseconds of CLOCK_BOOTTIME.
+/// Returns `CLOCK_BOOTTIME` in milliseconds.
 fn now() -> u64 {
     let mut t = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: writes to `t`.
@@ -165,7 +166,7 @@ fn order(channel: &OwnedFd, order: &Order, files: &[&File]) {
     message.order(order);
     let bytes = message.bytes();
     let mut control = [0u64; 8];
-    // SAFETY: everything the header points to lives long enough.
+    // SAFETY: the buffers that the header points to outlive the call.
     unsafe {
         let mut piece = libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() };
         let mut head: libc::msghdr = std::mem::zeroed();

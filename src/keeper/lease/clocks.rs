@@ -1,22 +1,22 @@
-//! The two clocks of the lease: the one that goes on while the machine is suspended, for the deadline; the one that people
-//! and time servers set, for what the first one has missed.
+//! The clocks of the lease. The boot clock, which keeps running during a suspend, measures the deadline. The
+//! wall clock reveals time that the boot clock has missed.
 //!
-//! A virtual machine that its host has paused knows nothing of the pause until somebody sets its wall clock. So what the
-//! wall clock gains over the boot clock from one look to the next is time that the deadline has to be moved back by. It
-//! holds for armings of beats that were sent before, too, for as long as there can be any.
+//! A virtual machine that its host has paused does not notice the pause until its wall clock is corrected. So
+//! whatever the wall clock gains on the boot clock between two readings is subtracted from the deadline. The
+//! same correction applies to later `Arm` requests whose heartbeat was sent before the jump.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
 use crate::sys;
 
-/// Looking at both clocks takes less than this many nanoseconds, unless something came in between.
+/// The longest that reading both clocks takes without being interrupted, in nanoseconds.
 const QUICK: u64 = 100_000;
 
 pub(crate) struct Clocks {
-    /// Goes off at the deadline.
+    /// A timerfd that fires at the deadline.
     deadline: OwnedFd,
-    /// Goes off when the wall clock is set.
+    /// A timerfd that fires when the wall clock is set.
     wall: OwnedFd,
     jumps: Jumps,
 }
@@ -24,11 +24,11 @@ pub(crate) struct Clocks {
 impl Clocks {
     pub fn new() -> io::Result<Clocks> {
         let flags = libc::TFD_NONBLOCK | libc::TFD_CLOEXEC;
-        // SAFETY: plain calls.
+        // SAFETY: the call takes no pointers.
         let deadline = sys::owned(unsafe { libc::timerfd_create(libc::CLOCK_BOOTTIME, flags) })?;
-        // SAFETY: as above.
+        // SAFETY: the call takes no pointers.
         let wall = sys::owned(unsafe { libc::timerfd_create(libc::CLOCK_REALTIME, flags) })?;
-        // In a time that never comes: what counts is that it is cancelled.
+        // This time is never reached. The timer exists only to be cancelled when the clock is set.
         set(&wall, libc::TFD_TIMER_ABSTIME | libc::TFD_TIMER_CANCEL_ON_SET, u64::MAX / 4)?;
         let mut jumps = Jumps::default();
         jumps.look(both());
@@ -39,32 +39,35 @@ impl Clocks {
         [self.deadline.as_raw_fd(), self.wall.as_raw_fd()]
     }
 
-    /// Wakes the keeper at this time of the boot clock, nanoseconds.
+    /// Wakes the keeper at `deadline`, in nanoseconds on the boot clock.
     pub fn set(&self, deadline: u64) {
         let _ = set(&self.deadline, libc::TFD_TIMER_ABSTIME, deadline);
     }
 
-    /// The time by the boot clock, and how far the wall clock has jumped ahead of it since the last look; nanoseconds.
+    /// Returns the boot clock time, and how far the wall clock has jumped forward since the last reading.
+    /// Both are in nanoseconds.
     pub fn look(&mut self) -> (u64, u64) {
         let seen = both();
         (seen.boot[1], self.jumps.look(seen))
     }
 
-    /// A deadline that was worked out from a time before a jump, which `hold` nanoseconds before it.
+    /// Returns `deadline`, moved earlier by the recent jumps if its heartbeat was sent before the last one.
+    /// The heartbeat was sent `hold` nanoseconds before the deadline.
     pub fn corrected(&self, deadline: u64, hold: u64) -> u64 {
         self.jumps.corrected(deadline, hold)
     }
 
-    /// Armings of beats from before a jump come for so long, nanoseconds.
+    /// Sets how long after a jump an `Arm` request can still be based on a heartbeat from before it, in
+    /// nanoseconds.
     pub fn remember(&mut self, hold: u64) {
         self.jumps.span = hold;
     }
 
-    /// The timers have been taken note of.
+    /// Reads both timerfds, so that they are no longer readable.
     pub fn quiet(&self) {
         for fd in self.fds() {
             let mut count = 0u64;
-            // SAFETY: reads into `count`. A timer that was cancelled is rid of it by being read, too.
+            // Reading also clears the cancellation of a timer. SAFETY: the call writes only to `count`.
             unsafe { libc::read(fd, (&raw mut count).cast(), size_of::<u64>()) };
         }
     }
@@ -72,7 +75,7 @@ impl Clocks {
 
 fn set(timer: &OwnedFd, flags: i32, at: u64) -> io::Result<()> {
     let zero = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // Zero would switch it off.
+    // A time of zero would disarm the timer.
     let at = at.max(1);
     let at = libc::timespec {
         tv_sec: (at / 1_000_000_000) as libc::time_t,
@@ -84,12 +87,12 @@ fn set(timer: &OwnedFd, flags: i32, at: u64) -> io::Result<()> {
         .map(drop)
 }
 
-/// Nanoseconds of the boot clock.
+/// Returns the boot clock time in nanoseconds.
 pub(crate) fn boot() -> u64 {
     sys::since_boot()
 }
 
-/// The wall clock, and the boot clock before and after that; nanoseconds.
+/// A wall clock reading, with the boot clock readings from just before and after it. All are in nanoseconds.
 #[derive(Clone, Copy)]
 struct Seen {
     boot: [u64; 2],
@@ -112,7 +115,8 @@ fn both() -> Seen {
     seen
 }
 
-/// In a debug build a test can have the wall clock set: milliseconds ahead, in a file.
+/// Returns the simulated wall clock offset in nanoseconds. In a debug build, tests set it in milliseconds
+/// through a file.
 fn tests_own_jump() -> i64 {
     #[cfg(debug_assertions)]
     if let Some(file) = std::env::var_os("WOODWARD_TEST_WALL_CLOCK") {
@@ -122,19 +126,19 @@ fn tests_own_jump() -> i64 {
     0
 }
 
-/// How the wall clock was set.
+/// Detects and remembers forward jumps of the wall clock.
 #[derive(Default)]
 struct Jumps {
-    /// How far the wall clock was ahead of the boot clock at the last look, at most.
+    /// An upper bound on the wall clock's offset from the boot clock at the last reading.
     ahead: Option<i64>,
-    /// Boot time at which the last jump was seen, and how far it and those that came close before it went.
+    /// The boot clock time of the last jump, and the total size of that jump and those shortly before it.
     last: Option<(u64, u64)>,
-    /// Jumps within this time of each other count together.
+    /// Jumps that are at most this far apart are added up.
     span: u64,
 }
 
 impl Jumps {
-    /// Nanoseconds of a jump forward since the last look.
+    /// Returns the size of the forward jump since the last reading, in nanoseconds.
     fn look(&mut self, seen: Seen) -> u64 {
         let least = seen.wall - seen.boot[1] as i64;
         let most = seen.wall - seen.boot[0] as i64;
@@ -177,7 +181,7 @@ mod tests {
     fn being_interrupted_between_two_clocks_is_no_jump() {
         let mut jumps = Jumps::default();
         jumps.look(seen(100 * S, 1000 * S as i64));
-        // Half a second between the boot clock and the wall clock, then between the wall clock and the boot clock.
+        // Delay by half a second, first before the wall clock is read and then after it.
         let late = Seen { boot: [101 * S, 101 * S + S / 2], wall: 1001 * S as i64 + S as i64 / 2 };
         assert_eq!(jumps.look(late), 0);
         let early = Seen { boot: [102 * S, 102 * S + S / 2], wall: 1002 * S as i64 };

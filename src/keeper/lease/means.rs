@@ -1,34 +1,36 @@
-//! What the keeper takes to be in time while it guards something: its memory locked, and a place before every ordinary
-//! process. Both are for itself alone: a new program has no locked memory, and a child is an ordinary process
-//! (`SCHED_RESET_ON_FORK`). What is refused is told; the deadline is then missed by milliseconds on a busy machine.
+//! Locks the keeper's memory and gives it a real-time priority while it enforces a lease, so that it meets
+//! the deadline.
+//!
+//! Neither is inherited: a new program has no locked memory, and `SCHED_RESET_ON_FORK` resets a child's
+//! priority. If either is denied, the keeper logs a warning. On a busy host it may then miss the deadline by
+//! milliseconds.
 
 use crate::setup::say;
 use crate::wire::lease::{MEMORY, REAL_TIME};
 
-/// The least of the real-time priorities is before all that have none.
+/// The lowest real-time priority, which is enough to run before all ordinary processes.
 const PRIORITY: i32 = 1;
-/// What the kernel locks now and later, but no page before it is used. Not in every libc.
+/// `MCL_ONFAULT`, which locks each page only when it is first used. Not every libc defines it.
 const ON_FAULT: i32 = 4;
-/// `CAP_IPC_LOCK`.
 const LOCK: u32 = 14;
 
 #[derive(Default)]
 pub(crate) struct Means {
     memory: bool,
     real_time: bool,
-    /// Policy and priority before.
+    /// The previous scheduling policy and priority.
     before: Option<(i32, i32)>,
     told: bool,
 }
 
 impl Means {
-    /// As the daemon is told.
+    /// Returns the flags that are reported to the daemon.
     pub fn bits(&self) -> u8 {
         let bit = |has, bit| if has { bit } else { 0 };
         bit(self.memory, MEMORY) | bit(self.real_time, REAL_TIME)
     }
 
-    /// Takes what is to be had and not taken yet.
+    /// Locks the memory and raises the priority, as far as that is permitted and not done yet.
     pub fn take(&mut self) {
         let mut refused = Vec::new();
         if !self.memory {
@@ -36,7 +38,7 @@ impl Means {
             refused.extend((!self.memory).then_some("locked memory"));
         }
         if !self.real_time {
-            // SAFETY: plain calls; `sched_param` is plain numbers.
+            // SAFETY: a zeroed `sched_param` is valid, and the pointers refer to local values.
             unsafe {
                 let mut former: libc::sched_param = std::mem::zeroed();
                 let policy = libc::sched_getscheduler(0);
@@ -57,14 +59,14 @@ impl Means {
         }
     }
 
-    /// Is like every other process again.
+    /// Unlocks the memory and restores the previous scheduling policy.
     pub fn give_back(&mut self) {
         if std::mem::take(&mut self.memory) {
-            // SAFETY: plain call.
+            // SAFETY: the call takes no arguments.
             unsafe { libc::munlockall() };
         }
         if let Some((policy, priority)) = self.before.take().filter(|_| std::mem::take(&mut self.real_time)) {
-            // SAFETY: plain calls; `sched_param` is plain numbers.
+            // SAFETY: a zeroed `sched_param` is valid, and the pointer refers to a local value.
             unsafe {
                 let mut former: libc::sched_param = std::mem::zeroed();
                 former.sched_priority = priority;
@@ -74,22 +76,23 @@ impl Means {
     }
 }
 
-/// Locks what there is and what will come. Not where only a little may be locked: then a later allocation would fail.
+/// Locks all current and future memory, and returns whether it succeeded. Does nothing if locked memory is
+/// limited, because a later allocation could then fail.
 fn lock() -> bool {
     let flags = libc::MCL_CURRENT | libc::MCL_FUTURE | ON_FAULT;
-    // SAFETY: plain call.
+    // SAFETY: the call takes no pointers.
     may_lock_all() && unsafe { libc::mlockall(flags) } == 0
 }
 
 fn may_lock_all() -> bool {
-    // SAFETY: `rlimit` is plain numbers, written by the call.
+    // SAFETY: a zeroed `rlimit` is valid, and the call writes only to it.
     let unlimited = unsafe {
         let mut limit: libc::rlimit = std::mem::zeroed();
         libc::getrlimit(libc::RLIMIT_MEMLOCK, &mut limit) == 0 && limit.rlim_cur == libc::RLIM_INFINITY
     };
     let mut sets = [[0u32; 3]; 2];
     let head = [0x2008_0522u32, 0];
-    // SAFETY: version 3 writes two sets of three words.
+    // SAFETY: version 3 of `capget` writes two sets of three words, which is the size of `sets`.
     let known = unsafe { libc::syscall(libc::SYS_capget, head.as_ptr(), sets.as_mut_ptr()) == 0 };
     unlimited || (known && sets[0][0] >> LOCK & 1 == 1)
 }

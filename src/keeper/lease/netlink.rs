@@ -1,7 +1,7 @@
-//! Messages made by the daemon, with the remaining time written into them, on sockets of the keeper's own.
+//! Sends the netlink messages that the daemon has prepared, after writing the remaining lease time into them.
 //!
-//! The kernel carries a netlink message out within the call that sends it; an answer is there when the call is over, or
-//! there is none.
+//! The kernel processes a netlink message within the call that sends it. Any reply is therefore available as
+//! soon as that call returns.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -9,16 +9,16 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use crate::sys;
 use crate::wire::lease::{Patch, Ready, Unit, When};
 
-/// Bytes of `nlmsghdr`.
+/// The size of `nlmsghdr` in bytes.
 const HEAD: usize = 16;
 const NLMSG_NOOP: u16 = 1;
 const NLMSG_ERROR: u16 = 2;
 
-/// One socket for each protocol.
+/// The netlink sockets, one for each protocol.
 #[derive(Default)]
 pub(crate) struct Sockets(Vec<(u8, io::Result<OwnedFd>)>);
 
-/// A message ready to be sent.
+/// A netlink message that is ready to send.
 pub(crate) struct Message {
     pub when: When,
     protocol: u8,
@@ -27,7 +27,8 @@ pub(crate) struct Message {
 }
 
 impl Sockets {
-    /// Makes room for a message, and the socket it is sent on. What is wrong with that is told when it is to be sent.
+    /// Copies a message and opens the socket for its protocol. An error in opening the socket is reported
+    /// when the message is sent.
     pub fn keep(&mut self, ready: &Ready) -> Message {
         if !self.0.iter().any(|(protocol, socket)| *protocol == ready.protocol && socket.is_ok()) {
             self.0.retain(|(protocol, _)| *protocol != ready.protocol);
@@ -37,8 +38,10 @@ impl Sockets {
         Message { when: ready.when, protocol: ready.protocol, bytes, patches }
     }
 
-    /// Sends it; what lives for some time lives `left` nanoseconds, rounded down, but `least` seconds where it counts in
-    /// seconds. Nothing is sent if that were none. `Err`: errno.
+    /// Writes the remaining time into the message and sends it. The error is an errno.
+    ///
+    /// `left` is in nanoseconds and is rounded down. Lifetimes in seconds are at least `min_seconds`. The
+    /// message is not sent if a lifetime would be zero.
     pub fn send(&self, message: &mut Message, left: u64, least: u64) -> Result<(), i32> {
         for patch in &message.patches {
             let number = match patch.unit {
@@ -64,9 +67,9 @@ impl Sockets {
 
 fn open(protocol: u8) -> io::Result<OwnedFd> {
     let kind = libc::SOCK_RAW | libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
-    // SAFETY: plain call.
+    // SAFETY: the call takes no pointers.
     let socket = sys::owned(unsafe { libc::socket(libc::AF_NETLINK, kind, i32::from(protocol)) })?;
-    // Once in vain, so that everything is in memory when it counts.
+    // Send a no-op, so that the code and buffers are in memory when a message is urgent.
     let mut noop = [0u8; HEAD];
     noop[..4].copy_from_slice(&(HEAD as u32).to_ne_bytes());
     noop[4..6].copy_from_slice(&NLMSG_NOOP.to_ne_bytes());
@@ -74,12 +77,12 @@ fn open(protocol: u8) -> io::Result<OwnedFd> {
     Ok(socket)
 }
 
-/// Sends a datagram to the kernel and takes its answers. `Err`: the errno of the first that is an error.
+/// Sends a datagram to the kernel and reads the replies. Returns the errno of the first error.
 fn exchange(socket: &OwnedFd, bytes: &[u8]) -> Result<(), i32> {
     let fd = socket.as_raw_fd();
     let mut answer = [0u8; 8 << 10];
     let mut refused = Ok(());
-    // SAFETY: reads `bytes`; the kernel's address is all zeros.
+    // SAFETY: the call only reads `bytes` and the address. A zeroed address means the kernel.
     let sent = unsafe {
         let mut kernel: libc::sockaddr_nl = std::mem::zeroed();
         kernel.nl_family = libc::AF_NETLINK as libc::sa_family_t;
@@ -96,14 +99,14 @@ fn exchange(socket: &OwnedFd, bytes: &[u8]) -> Result<(), i32> {
         match usize::try_from(n) {
             Ok(n) if n > 0 => refused = refused.and(judge(&answer[..n])),
             Ok(_) => return refused,
-            // More answers than there was room for: go on with those that are there.
+            // The socket buffer overflowed. Continue with the replies that are left.
             Err(_) if io::Error::last_os_error().raw_os_error() == Some(libc::ENOBUFS) => {}
             Err(_) => return refused,
         }
     }
 }
 
-/// The first error in an answer.
+/// Returns the errno of the first error in a reply.
 fn judge(mut answer: &[u8]) -> Result<(), i32> {
     while let (Some(head), Some(error)) = (answer.first_chunk::<6>(), answer.get(HEAD..)) {
         let length = u32::from_ne_bytes([head[0], head[1], head[2], head[3]]) as usize;
@@ -133,7 +136,7 @@ mod tests {
         let mut sockets = Sockets::default();
         let ready = lease::read(&list).next().unwrap().unwrap();
         let mut message = sockets.keep(&ready);
-        // There is no such protocol: that is told where it is to be sent.
+        // The protocol does not exist, which is reported only when the message is sent.
         assert_eq!(sockets.send(&mut message, 2_999_999_999, 0), Err(libc::EPROTONOSUPPORT));
         assert_eq!(message.bytes[..4], 2u32.to_ne_bytes());
         assert_eq!(message.bytes[4..], 2999u64.to_be_bytes());
@@ -162,14 +165,14 @@ mod tests {
     #[test]
     fn the_kernel_answers_within_the_call() {
         let socket = open(libc::NETLINK_ROUTE as u8).unwrap();
-        // RTM_DELLINK (17) of a link that is not there, with an acknowledgement wanted.
+        // Request RTM_DELLINK (17), with an acknowledgement, for a link that does not exist.
         let mut bytes = [0u8; 32];
         bytes[..4].copy_from_slice(&32u32.to_ne_bytes());
         bytes[4..6].copy_from_slice(&17u16.to_ne_bytes());
         bytes[6..8].copy_from_slice(&5u16.to_ne_bytes());
         bytes[20..24].copy_from_slice(&i32::MAX.to_ne_bytes());
         assert!(exchange(&socket, &bytes).is_err());
-        // One that says nothing.
+        // A no-op message does not produce an error.
         bytes[4..6].copy_from_slice(&NLMSG_NOOP.to_ne_bytes());
         assert_eq!(exchange(&socket, &bytes), Ok(()));
     }

@@ -1,9 +1,11 @@
-//! A watchdog device: it resets the machine when it is not fed.
+//! A hardware watchdog, which resets the machine unless it is fed regularly.
 //!
-//! It is fed as long as nothing can be at work that has no right to: until the deadline, and after it as soon as nothing of
-//! any group is left. What does not die, or a keeper that does not run, is so ended by the hardware. When the last group is
-//! given up in order the device is told so (the *magic close*) and leaves the machine alone. One that was set up with `nowayout`
-//! does not listen to that: it is kept, and fed, as long as there is a keeper.
+//! The keeper feeds it while no process can be running without a lease: before the deadline, and after it
+//! once all groups are empty. So the hardware resets the machine if a process cannot be killed or the keeper
+//! stops running.
+//!
+//! When the last group is released cleanly, the keeper disables the device with a *magic close*. A device
+//! configured with `nowayout` ignores that, so the keeper holds on to it and feeds it until the keeper exits.
 
 use std::fs::File;
 use std::io::Write;
@@ -15,26 +17,27 @@ use crate::sys;
 
 /// `WDIOC_SETTIMEOUT`: `_IOWR('W', 6, int)`.
 const SET_TIMEOUT: u32 = 3 << 30 | 4 << 16 | (b'W' as u32) << 8 | 6;
-/// Fed so often in its timeout.
+/// How often the device is fed within one timeout.
 const OFTEN: u64 = 4;
-/// A device that may not be closed by anybody else is closed by this.
+/// Writing this byte before closing the device disables the watchdog.
 const MAGIC: &[u8] = b"V";
 
-/// Where the kernel tells of devices.
+/// The mount point of sysfs.
 pub(crate) const SYSFS: &str = "/sys";
-/// `/dev/watchdog`: the first of them under its old number.
+/// The device number of `/dev/watchdog`, the legacy alias of `watchdog0`.
 const FIRST: u64 = 10 << 8 | 130;
 
 pub(crate) struct Watchdog {
     device: File,
     timeout: u32,
     next: u64,
-    /// It cannot be stopped.
+    /// Whether the device is configured so that it cannot be disabled.
     endless: bool,
 }
 
 impl Watchdog {
-    /// Takes the device and sets its timeout in seconds; one that does not know how keeps its own. `None`: no timeout.
+    /// Takes the device and sets its timeout in seconds. A device that does not support this keeps its own
+    /// timeout. Returns `None` if `timeout` is zero or too large.
     pub fn new(device: OwnedFd, timeout: u32, sysfs: &Path) -> Option<Watchdog> {
         let mut seconds = i32::try_from(timeout).ok().filter(|&s| s > 0)?;
         // SAFETY: reads and writes `seconds`.
@@ -45,7 +48,7 @@ impl Watchdog {
         Some(Watchdog { device, timeout, next: sys::now(), endless })
     }
 
-    /// It goes on when it is closed.
+    /// Returns whether the watchdog keeps running after it is closed.
     pub fn is_endless(&self) -> bool {
         self.endless
     }
@@ -54,35 +57,35 @@ impl Watchdog {
         self.device.as_raw_fd()
     }
 
-    /// Seconds.
+    /// Returns the timeout in seconds.
     pub fn timeout(&self) -> u32 {
         self.timeout
     }
 
-    /// When it is to be looked after, in nanoseconds of the keeper's clock.
+    /// Returns when the next feed is due, in nanoseconds on the keeper's clock.
     pub fn due(&self) -> u64 {
         self.next
     }
 
-    /// Feeds it if it is time and all is safe.
+    /// Feeds the watchdog if a feed is due and `safe` is set.
     pub fn tend(&mut self, safe: bool, now: u64) {
         if now < self.next {
             return;
         }
         self.next = now + u64::from(self.timeout) * 1_000_000_000 / OFTEN;
         if safe {
-            // Any byte but the magic one.
+            // Any byte other than the magic one feeds the watchdog.
             let _ = self.device.write(b"\0");
         }
     }
 
-    /// In order: it need not reset anything.
+    /// Disables the watchdog with a magic close, so that it does not reset the machine.
     pub fn close(mut self) {
         let _ = self.device.write(MAGIC);
     }
 }
 
-/// Whether the device of this number was set up with `nowayout`, as far as the kernel says so.
+/// Returns whether sysfs shows `nowayout` for the device with this number.
 fn has_no_way_out(device: u64, sysfs: &Path) -> bool {
     let (major, minor) = (libc::major(device), libc::minor(device));
     let of = match device {

@@ -1,60 +1,59 @@
-//! What the keeper is told about the deadline beside plain numbers: netlink messages it sends by itself, and how the
-//! lease stands.
+//! The lease part of the protocol: netlink messages that the keeper sends on its own, and the lease status.
 //!
-//! A message is made by the daemon and sent by the keeper as it is, but for the places that say how long something is to
-//! live: there the keeper writes the time that is left until the deadline, always rounded down. A message that would
-//! have to say *zero* is not sent: what was sent before lasts as long.
+//! The daemon builds each netlink message. The keeper sends it unchanged, except for the lifetime fields.
+//! Into those it writes the time left until the deadline, rounded down. A message whose lifetime would be
+//! zero is not sent, because the lifetime that was sent earlier lasts just as long.
 
 use super::Malformed;
 use super::read::long;
 
-/// A netlink message (or a batch of them: one datagram) that the keeper sends by itself.
+/// A prepared netlink datagram, with one message or a batch, that the keeper sends on its own.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ready<'a> {
-    /// At which moments it is sent.
+    /// When the datagram is sent.
     pub when: When,
-    /// Netlink protocol: `NETLINK_ROUTE`, `NETLINK_NETFILTER`, ...
+    /// The netlink protocol, such as `NETLINK_ROUTE` or `NETLINK_NETFILTER`.
     pub protocol: u8,
     /// The datagram.
     pub bytes: &'a [u8],
-    /// Where it says how long something lives.
+    /// The lifetime fields in the datagram.
     pub patches: Patches<'a>,
 }
 
-/// When a message is sent.
+/// The occasion on which the keeper sends a netlink message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum When {
-    /// At every arming: renewals.
+    /// Each time the lease is renewed.
     Arm,
-    /// When the term is over, after everything has been killed: expiries. They have no patches.
+    /// When the term has ended and its processes have been killed. Such messages have no patches.
     End,
 }
 
-/// A place in a message where the remaining time goes.
+/// A field in a netlink message into which the keeper writes the remaining lease time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Patch {
-    /// Bytes from the beginning of the datagram.
+    /// The field's offset from the start of the datagram, in bytes.
     pub offset: u16,
-    /// How it is written there.
+    /// The field's size and byte order.
     pub form: Form,
-    /// What is counted.
+    /// The field's time unit.
     pub unit: Unit,
 }
 
-/// How a number is written.
+/// The size and byte order of a number in a netlink message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
-    /// Four bytes in the machine's order (rtnetlink).
+    /// Four bytes in native byte order, as rtnetlink uses.
     Native32,
-    /// Eight bytes in the machine's order.
+    /// Eight bytes in native byte order.
     Native64,
-    /// Four bytes, most significant first.
+    /// Four bytes, big-endian.
     Big32,
-    /// Eight bytes, most significant first (nf_tables).
+    /// Eight bytes, big-endian, as nf_tables uses.
     Big64,
 }
 
-/// What is counted.
+/// The time unit of a lifetime field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
     /// Seconds (rtnetlink).
@@ -64,7 +63,7 @@ pub enum Unit {
 }
 
 impl Form {
-    /// Bytes of the number.
+    /// Returns the size of the number in bytes.
     pub fn width(self) -> usize {
         match self {
             Form::Native32 | Form::Big32 => 4,
@@ -72,7 +71,8 @@ impl Form {
         }
     }
 
-    /// Writes it.
+    /// Writes `number` into `place`, which must be [`Form::width`] bytes long. A number that does not fit is
+    /// clamped.
     pub fn put(self, number: u64, place: &mut [u8]) {
         let short = u32::try_from(number).unwrap_or(u32::MAX);
         match self {
@@ -84,12 +84,12 @@ impl Form {
     }
 }
 
-/// The patches of a message.
+/// The encoded lifetime fields of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Patches<'a>(&'a [[u8; 4]]);
 
 impl Patches<'_> {
-    /// One after the other.
+    /// Decodes the patches in order.
     pub fn iter(&self) -> impl Iterator<Item = Patch> {
         self.0.iter().filter_map(|bytes| Patch::of(*bytes))
     }
@@ -113,10 +113,12 @@ impl Patch {
     }
 }
 
-// when, protocol, number of patches, 0, length as u32; the patches; the bytes
+// The encoding of a message: when, protocol, number of patches, 0, and the length as a u32; then the patches;
+// then the datagram.
 const HEAD: usize = 8;
 
-/// Appends a message to those of an order [`super::Order::Bind`]. At most 255 patches, each within the bytes.
+/// Appends a netlink message to the list for an [`super::Order::Bind`] request. There may be at most 255
+/// patches, and each must lie within `bytes`.
 pub fn write(list: &mut Vec<u8>, when: When, protocol: u8, bytes: &[u8], patches: &[Patch]) {
     list.extend_from_slice(&[when as u8, protocol, patches.len() as u8, 0]);
     list.extend_from_slice(&(bytes.len() as u32).to_ne_bytes());
@@ -127,7 +129,7 @@ pub fn write(list: &mut Vec<u8>, when: When, protocol: u8, bytes: &[u8], patches
     list.extend_from_slice(bytes);
 }
 
-/// The messages of an order.
+/// Decodes the netlink messages of an [`super::Order::Bind`] request.
 pub fn read(mut list: &[u8]) -> impl Iterator<Item = Result<Ready<'_>, Malformed>> {
     std::iter::from_fn(move || {
         if list.is_empty() {
@@ -159,48 +161,52 @@ fn next(list: &[u8]) -> Result<(Ready<'_>, &[u8]), Malformed> {
     Ok((Ready { when, protocol, bytes, patches: Patches(patches) }, rest))
 }
 
-/// How the lease stands.
+/// The status of the lease, as the keeper reports it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Standing {
-    /// The last term that began; 0: none yet.
+    /// The number of the most recent term, or 0 if none has begun.
     pub term: u64,
-    /// When it was over, and everything of it killed: milliseconds of CLOCK_BOOTTIME; 0: it stands.
+    /// When the term ended and its processes were killed, in milliseconds of `CLOCK_BOOTTIME`. 0 while the
+    /// term is active.
     pub fired: u64,
-    /// The deadline of a term that stands; of one that is over the one it missed. Milliseconds of CLOCK_BOOTTIME; 0: it was
-    /// never armed.
+    /// The term's last deadline, in milliseconds of `CLOCK_BOOTTIME`. 0 if the term was never armed.
     pub deadline: u64,
-    /// Number of the last arming that was accepted; 0: none.
+    /// The sequence number of the last `Arm` request that was accepted, or 0 if there was none.
     pub armed: u64,
-    /// How many of the messages sent last were refused by the kernel.
+    /// The number of netlink messages in the last batch that the kernel rejected.
     pub refused: u32,
-    /// The errno of the first of them; 0: none.
+    /// The errno of the first rejected message, or 0 if there was none.
     pub errno: i32,
-    /// Microseconds from the deadline to the moment when everything bound had been sent its SIGKILL; 0: it was not missed.
+    /// The time from the deadline until all bound processes had been sent SIGKILL, in microseconds. 0 if the
+    /// deadline was not missed.
     pub late: u64,
-    /// What the keeper has to be in time: [`MEMORY`] and so on.
+    /// Flags for the features that help the keeper meet the deadline: [`MEMORY`], [`REAL_TIME`], [`WATCHDOG`]
+    /// and [`LENGTHENS`].
     pub means: u8,
-    /// The wall clock was set forward by so many milliseconds shortly before the deadline was missed, and without that it would not
-    /// have been; at most [`AHEAD`].
+    /// The size of the forward wall clock jump that caused the deadline to be missed, in milliseconds and at
+    /// most [`AHEAD`]. 0 if a jump was not the cause.
     pub ahead: u32,
 }
 
-/// Groups that a keeper binds at most.
+/// The maximum number of groups that a keeper binds.
 pub const GROUPS: usize = 256;
 
-/// The greatest number of [`Standing::ahead`]: it goes beside `means`, where older daemons do not look.
+/// The maximum of [`Standing::ahead`]. The value is encoded in the 24 bits next to `means`, which older
+/// daemons ignore.
 pub const AHEAD: u32 = (1 << 24) - 1;
 
-/// In [`Standing::means`]: its memory is locked.
+/// A flag in [`Standing::means`]: the keeper's memory is locked.
 pub const MEMORY: u8 = 1;
-/// In [`Standing::means`]: it goes before every ordinary process.
+/// A flag in [`Standing::means`]: the keeper has a real-time priority.
 pub const REAL_TIME: u8 = 2;
-/// In [`Standing::means`]: it feeds a watchdog device.
+/// A flag in [`Standing::means`]: the keeper feeds a watchdog device.
 pub const WATCHDOG: u8 = 4;
-/// In [`Standing::means`]: a [`super::Order::Begin`] of the term that stands changes its hold.
+/// A flag in [`Standing::means`]: the keeper supports changing the active term's lease time with
+/// [`super::Order::Begin`].
 pub const LENGTHENS: u8 = 8;
 
 impl Standing {
-    /// Means and what goes beside them.
+    /// Packs `means` and `ahead` into one header field.
     pub(super) fn head(&self) -> u32 {
         u32::from(self.means) | self.ahead.min(AHEAD) << 8
     }
