@@ -121,8 +121,8 @@ pub fn locate<'a>(known: &'a [Last], asked: &str) -> Result<(&'a Last, String), 
         }
         several => {
             let several = resolve::listed(several);
-            Err(Failure::usage(format!("cannot choose a path: {asked} matches several:{several}"))
-                .hint("give a longer part of the path"))
+            Err(Failure::usage(format!("cannot resolve {asked}: it matches several paths:{several}"))
+                .hint("use a longer path"))
         }
     }
 }

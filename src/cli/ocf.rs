@@ -1,21 +1,25 @@
-//! `woodward ocf ACTION`: a tree as a resource of Pacemaker. `units/ocf/tree` is the agent, which only calls this.
+//! `woodward ocf ACTION`: the OCF resource agent that runs a tree under Pacemaker. The script
+//! `units/ocf/tree` only calls this command.
 //!
-//! | action | does | 0 means |
+//! | Action | What it does | Meaning of exit code 0 |
 //! |---|---|---|
-//! | `start` | runs the tree, and waits for all of it | everything is up |
-//! | `stop` | stops it in order, and ends what a killed woodward left | nothing is left |
-//! | `monitor` | asks the daemon | it runs, and nothing is wrong; 190: woodward is at it; 1: it gave up; 7: it does not run |
-//! | `reload`, `reload-agent` | applies the file anew | what had to change has |
+//! | `start` | Runs the tree and waits for it. | Everything is up. |
+//! | `stop` | Stops the tree in order, and terminates processes left by a killed woodward. | No process is left. |
+//! | `monitor` | Queries the daemon. | The tree is healthy. Otherwise 190: recovering; 1: gave up; 7: not running. |
+//! | `reload`, `reload-agent` | Applies the tree file. | All changes were applied. |
 //!
-//! `start` leaves a process behind, `woodward ocf host`, the parent of `woodward run`. When the tree gives up, that one leaves a
-//! note, and whichever action of Pacemaker's is at work tells it at once: `start`, or the recurring `monitor`, which watches for
-//! [`WATCH`]. Only such an action can give the reason that `crm_mon` shows. If none comes, `host` fails the resource from outside.
+//! `start` leaves a *host process* behind: `woodward ocf host`, the parent of `woodward run`. When the tree
+//! gives up, the host process writes the reason to a marker file. The action that is running then reports it
+//! at once. That is either `start` or the recurring `monitor`, which watches for [`MONITOR_WATCH_TIME`]. Only
+//! an action can set the reason that `crm_mon` shows. If no action reports the failure, the host process
+//! fails the resource with `crm_resource`.
 //!
-//! The fencing token is a number in Pacemaker's own register that only rises: one node writes it, which may start the tree
-//! since no other one runs it. It is written before anything starts.
+//! The fencing token is a counter in Pacemaker's cluster state that only increases. The node that is about to
+//! start the tree increments it before anything starts. No other node runs the tree at that time, so there is
+//! only one writer.
 #![allow(
     clippy::disallowed_methods,
-    reason = "a verb of Pacemaker's, which is no daemon, runs Pacemaker's tools"
+    reason = "the resource agent is not the daemon, and it runs Pacemaker's tools"
 )]
 
 use std::fs::{self, File, TryLockError};
@@ -43,17 +47,17 @@ use crate::report::{Code, Failure, print, say};
 use crate::runtime::groups::GIVEN_TOKEN;
 use crate::runtime::view::{Kind, State};
 
-/// A keeper whose daemon has just died has another one within this time.
+/// The time within which the keeper replaces a daemon that has died.
 const MAX_DAEMON_ABSENCE: Duration = Duration::from_secs(5);
-/// Between two looks.
+/// The time between two polls.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// So long a recurring monitor stays to see whether the tree gives up.
+/// How long a recurring `monitor` keeps watching for the tree to give up.
 const WATCH: Duration = Duration::from_secs(10);
-/// The next one begins within this time, if there is any.
+/// The time within which the next recurring `monitor` starts, if one is configured.
 const MAX_MONITOR_ABSENCE: Duration = Duration::from_secs(3);
-/// When woodward has ended, its host says why within this time, on a busy machine too.
+/// The time within which the host process records why woodward exited, even on a busy machine.
 const MAX_HOST_SILENCE: Duration = Duration::from_secs(20);
-/// A stop that Pacemaker is about to cut off says so long before what does not end.
+/// How long before Pacemaker's timeout a `stop` gives up and reports which service does not stop.
 const LAST_WORDS: Duration = Duration::from_secs(3);
 
 /// Run an action of the resource agent `ocf:woodward:tree`
@@ -63,7 +67,7 @@ pub struct Args {
     action: String,
 }
 
-/// How an action ends: the numbers are OCF's.
+/// The exit codes that OCF defines for an action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Rc {
     Success = 0,
@@ -75,10 +79,10 @@ enum Rc {
     Degraded = 190,
 }
 
-/// An ending and, unless all is well, its reason: `crm_mon` shows it.
+/// The result of an action. An error has the exit code and the reason that `crm_mon` shows.
 type Outcome = Result<(), (Rc, String)>;
 
-/// Does it.
+/// Runs the action.
 pub fn run(args: &Args) -> ExitCode {
     let outcome = match args.action.as_str() {
         "meta-data" => {
@@ -100,7 +104,7 @@ pub fn run(args: &Args) -> ExitCode {
     let rc = match outcome {
         Ok(()) => Rc::Success,
         Err((rc, reason)) => {
-            // One line: Pacemaker looks for it by its beginning.
+            // Pacemaker recognizes the reason by its prefix, and reads only one line.
             say(format_args!("ocf-exit-reason:{}", reason.replace('\n', "; ")));
             rc
         }
@@ -108,7 +112,7 @@ pub fn run(args: &Args) -> ExitCode {
     ExitCode::from(rc as u8)
 }
 
-/// The resource, as Pacemaker hands it over in the environment.
+/// The resource's parameters, which Pacemaker passes in environment variables.
 #[derive(Clone)]
 struct Agent {
     tree: PathBuf,
@@ -121,12 +125,12 @@ fn given(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// How long Pacemaker lets this action take.
+/// Returns Pacemaker's timeout for this action.
 fn allowed() -> Option<Duration> {
     given("OCF_RESKEY_CRM_meta_timeout")?.parse().ok().map(Duration::from_millis)
 }
 
-/// Where what the agent has to remember lies: it is gone with the boot.
+/// Returns the directory for the agent's marker files. It is cleared by a reboot.
 fn directory(host: &Host) -> &Path {
     let directory = host.runtime.iter().find(|directory| directory.is_dir()).or(host.runtime.first());
     directory.map_or(Path::new("/run"), PathBuf::as_path)
@@ -148,10 +152,12 @@ impl Agent {
         let vars = vars.collect::<Result<Vec<_>, _>>()?;
         let resource = given("OCF_RESOURCE_INSTANCE").unwrap_or_default();
         let mut agent = Agent { id: String::new(), tree, vars, resource };
-        // What was started is what has to be stopped, whatever has become of the file.
+        // Prefer the ID recorded at the start, so that the right tree is stopped even if its file has
+        // changed.
         let started = fs::read_to_string(agent.started(&target::host())).ok();
         agent.id = started.or_else(|| id_of(&agent.tree)).unwrap_or_default();
-        // A name made of variables; without its file nothing can run, and the question is only whether something does.
+        // The ID contains variables, so the file has to be loaded. Without the file nothing can be started,
+        // and the only question is whether something is running.
         if agent.id.is_empty() && agent.tree.exists() {
             agent.id = agent.plan()?.tree.id.to_string();
         }
@@ -166,17 +172,17 @@ impl Agent {
         if !self.tree.exists() {
             return Err((Rc::Installed, format!("{} does not exist on this node", self.tree.display())));
         }
-        // What is wrong has been said on standard error, with its places.
+        // The errors have already been printed to standard error, with their positions.
         let (plans, _) = trees::plans(&self.trees()).map_err(|failure| (Rc::Args, failure.message))?;
-        plans.into_iter().next().ok_or_else(|| (Rc::Args, "it contains no tree".to_owned()))
+        plans.into_iter().next().ok_or_else(|| (Rc::Args, "the tree file contains no tree".to_owned()))
     }
 
-    /// The daemon that runs the tree.
+    /// Returns the daemon that runs the tree.
     fn daemon<'c>(&self, client: &'c Client) -> Option<&'c Endpoint> {
         client.endpoints().iter().find(|endpoint| endpoint.daemon.trees.contains(&self.id))
     }
 
-    /// The keeper that has the run state of this tree.
+    /// Returns the PID of the keeper that owns this tree's run state.
     fn keeper(&self, host: &Host) -> Option<i32> {
         host.kept(None).remove(&self.id)?.run.as_deref().and_then(woodward_keeper::served)
     }
@@ -185,14 +191,15 @@ impl Agent {
         directory(host).join(format!("{}.{end}", self.id))
     }
 
-    /// The file with the name of the tree that this resource has started.
+    /// Returns the path of the file that stores the ID of the tree that this resource started.
     fn started(&self, host: &Host) -> PathBuf {
         let name =
             if self.resource.is_empty() { self.tree.display().to_string() } else { self.resource.clone() };
         directory(host).join(format!("{}.ocf", name.replace('/', "+")))
     }
 
-    /// Woodward has ended, and its host, which holds this lock as long as it lives, has yet to say why.
+    /// Returns whether woodward has exited and its host process has not yet recorded why. The host process
+    /// holds a lock on the ID file while it runs.
     fn is_ending(&self, host: &Host) -> bool {
         let hosted = || {
             let started = File::open(self.started(host));
@@ -201,7 +208,7 @@ impl Agent {
         self.keeper(host).is_none() && !self.file(host, "gave-up").exists() && hosted()
     }
 
-    /// Waits until the host of a woodward that has ended has said why.
+    /// If woodward has exited, waits until the host process has recorded why.
     fn hear_host(&self, host: &Host) {
         let end = clock::now() + MAX_HOST_SILENCE;
         while self.is_ending(host) && clock::now() < end {
@@ -209,7 +216,8 @@ impl Agent {
         }
     }
 
-    /// A recurring monitor of a tree that runs waits for it to give up: Pacemaker ends the wait itself when it wants something else.
+    /// In a recurring `monitor` of a running tree, waits a while for the tree to give up. Pacemaker cancels
+    /// the wait if it needs another action.
     fn watch(&self) {
         let host = target::host();
         let recurs = given("OCF_RESKEY_CRM_meta_interval").is_some_and(|ms| ms != "0");
@@ -235,7 +243,8 @@ impl Agent {
                 && let Some(daemon) = self.daemon(&client)
                 && let Ok(report) = client.get::<Report>(daemon, &format!("/v1/status/{}", encode(&self.id)))
             {
-                // One that has given up is about to be gone: its last words say more.
+                // A tree that is stopping may have given up. Wait for woodward to exit, which gives a better
+                // reason.
                 if report.rows.first().is_some_and(|root| root.state == State::Stopping)
                     && clock::now() < begun + MAX_DAEMON_ABSENCE
                 {
@@ -244,7 +253,7 @@ impl Agent {
                 }
                 return judge(&report);
             }
-            // A daemon that has just died is followed by another one.
+            // The keeper replaces a daemon that has just died, so wait for the new one.
             let patience = match self.keeper(&host) {
                 Some(_) => MAX_DAEMON_ABSENCE,
                 None if self.is_ending(&host) => MAX_HOST_SILENCE,
@@ -302,7 +311,8 @@ impl Agent {
             let program = std::env::current_exe().map_err(|e| failed("cannot run woodward", &e))?;
             let mut command = Command::new(program);
             command.args(["ocf", "host"]).env(GIVEN_TOKEN, token.to_string());
-            // Pacemaker kills the process group of an action that takes too long, and waits for its output to be closed.
+            // Pacemaker kills the process group of an action that times out, and waits for its output to be
+            // closed. So the host process needs its own group and output.
             command.process_group(0).stdin(Stdio::null()).stdout(log).stderr(errors);
             child = Some(command.spawn().map_err(|e| failed("woodward", &e))?);
         }
@@ -317,12 +327,12 @@ impl Agent {
             }
             let lives = child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)));
             match &found {
-                // Its daemon takes its time, and what an earlier one has said is not about this start.
+                // The new daemon is still starting, and the error describes an earlier run.
                 Ok(Err(failure)) if failure.code == Code::NoDaemon && lives && !gave_up.exists() => {}
                 _ => break found,
             }
         };
-        // What has given up before that has left it to this start to tell.
+        // If the tree gave up during the start, the host process leaves it to this action to report that.
         let why = fs::read_to_string(&gave_up).ok().filter(|_| !running);
         if why.is_some() {
             let _ = fs::write(self.file(&host, "told"), "");
@@ -335,7 +345,7 @@ impl Agent {
             self.leave_word("");
         }
         match found {
-            // Everything in it was done, and nothing stays.
+            // All services completed, and woodward exited.
             Err(0) => Ok(()),
             Err(_) => Err((Rc::Generic, format!("{} did not start", self.id))),
             Ok(found) => match found.map(|found| found.failure()) {
@@ -345,7 +355,8 @@ impl Agent {
         }
     }
 
-    /// What cannot be ended is a failure, with its name, just before Pacemaker cuts the stop off: the node is fenced either way.
+    /// Stops the tree. If that takes too long, fails just before Pacemaker's timeout and names the service
+    /// that does not stop. The node is fenced either way.
     fn stop(&self) -> Outcome {
         if self.id.is_empty() {
             return Ok(());
@@ -353,7 +364,7 @@ impl Agent {
         let Some(within) = allowed() else { return self.end() };
         let (tell, told) = mpsc::channel();
         let agent = self.clone();
-        // Nobody listens any more when the time is over.
+        // The receiver is gone after a timeout, so a send error is ignored.
         std::thread::spawn(move || drop(tell.send(agent.end())));
         let patience = within.saturating_sub(LAST_WORDS).max(within / 2);
         told.recv_timeout(patience).unwrap_or_else(|_| Err((Rc::Generic, self.what_does_not_end())))
@@ -379,11 +390,11 @@ impl Agent {
         let host = target::host();
         let failed = |failure: Failure| (Rc::Generic, failure.message);
         let (gave_up, stopping) = (self.file(&host, "gave-up"), self.file(&host, "stopping"));
-        // Its end is asked for: no failure to be told.
+        // Tell the host process that the exit is requested and must not be reported as a failure.
         let _ = fs::write(&stopping, "");
         let end = clock::now() + MAX_DAEMON_ABSENCE;
         loop {
-            // One that ends by itself just now breaks off in the middle of its answer.
+            // A daemon that is exiting on its own may close the connection in the middle of its response.
             let asked = match Target::any().client() {
                 Ok(client) => self.daemon(&client).map(|daemon| shutdown::end(&client, daemon, false)),
                 Err(_) => None,
@@ -392,7 +403,8 @@ impl Agent {
                 Some(Ok(())) => break,
                 Some(Err(failure)) if clock::now() > end => return Err(failed(failure)),
                 None if self.keeper(&host).is_none() || clock::now() > end => {
-                    // It has ended by itself: what is said of that later would be taken for the next start's.
+                    // woodward has exited on its own. Wait for the reason now, or the next start would take
+                    // it for its own.
                     self.hear_host(&host);
                     break;
                 }
@@ -422,7 +434,7 @@ impl Agent {
         if told.status.success() { Ok(()) } else { Err((Rc::Generic, why)) }
     }
 
-    /// The parent of `woodward run`, until that ends.
+    /// Runs `woodward run` as a child and, if it fails, reports the reason. This is the `host` action.
     fn host(&self) -> Outcome {
         let program = std::env::current_exe().map_err(|e| (Rc::Generic, e.to_string()))?;
         let mut command = Command::new(program);
@@ -431,19 +443,20 @@ impl Agent {
             command.arg("--var").arg(format!("{name}={value}"));
         });
         let (begun, host) = (clock::wall(), target::host());
-        // See `is_ending`. Shared: the host of the start before this one may not have ended yet.
+        // See [`Agent::is_exit_reason_pending`]. The lock is shared, because the host process of the previous
+        // start may still be running.
         let _alive = File::open(self.started(&host)).and_then(|file| file.lock_shared().map(|()| file));
         let status = command.status().map_err(|e| (Rc::Generic, e.to_string()))?;
         if status.success() || self.file(&host, "stopping").exists() {
             return Ok(());
         }
-        let why = self.last_words(begun).unwrap_or_else(|| format!("{} ended: {status}", self.id));
-        // It is there with all of its words or not at all: whoever waits for it reads it at once.
+        let why = self.last_words(begun).unwrap_or_else(|| format!("{} exited: {status}", self.id));
+        // Write the file atomically, because a waiting action reads it as soon as it exists.
         let (gave_up, new) = (self.file(&host, "gave-up"), self.file(&host, "gives-up"));
         let kept = fs::write(&new, format!("{why}\n")).and_then(|()| fs::rename(&new, &gave_up));
         if !self.resource.is_empty() && is_asked_by_pacemaker() {
             self.leave_word(&why);
-            // Without the file a stop or another start has settled it.
+            // If the file is gone, a stop or a new start has already handled the failure.
             let is_told = || {
                 let marks = ["starting", "told", "stopping"];
                 (kept.is_ok() && !gave_up.exists()) || marks.iter().any(|end| self.file(&host, end).exists())
@@ -465,8 +478,10 @@ impl Agent {
         Ok(())
     }
 
-    /// Beside the node, where `crm_mon -A` and `woodward cluster why` find it; empty: it is forgotten. A failure that was told
-    /// from outside has no reason of its own in Pacemaker.
+    /// Stores the failure reason in a node attribute, where `crm_mon -A` and `woodward cluster why` find it.
+    /// An empty reason clears it.
+    ///
+    /// This is needed because Pacemaker records no reason for a failure reported with `crm_resource`.
     fn leave_word(&self, why: &str) {
         let name = tools::last_words(&self.id);
         let mut words = vec!["--name", &name, "--update", why];
@@ -474,11 +489,12 @@ impl Agent {
         if let Some(node) = &node {
             words.extend(["--node", node]);
         }
-        // It is only told.
+        // The attribute is only informational, so an error is ignored.
         let _ = tool("attrd_updater", &words);
     }
 
-    /// Why the tree gave up, from what it has recorded: `acs gave up: acs/web ended: exit 1`.
+    /// Returns why the tree gave up, according to its history since `begun`. An example is
+    /// `acs gave up: acs/web ended: exit 1`.
     fn last_words(&self, begun: u64) -> Option<String> {
         let mut known = last::known(None, false).into_iter();
         let all = known.find(|last| last.rows.iter().any(|row| row.path == self.id))?.all;
@@ -493,7 +509,7 @@ impl Agent {
         Some(format!("{} gave up: {why}", self.id))
     }
 
-    /// A number that no earlier start of this tree has had, on any node.
+    /// Allocates a fencing token that is higher than that of any earlier start of this tree on any node.
     fn next_token(&self, directory: &Path) -> Result<u64, (Rc, String)> {
         let own = directory.join("fencing-token");
         let last = fs::read_to_string(&own).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0);
@@ -530,19 +546,21 @@ fn judge(report: &Report) -> Outcome {
     }
 }
 
-/// This node, as Pacemaker calls it.
+/// Returns Pacemaker's name for this node.
 fn node() -> Option<String> {
     let asked = || tool("crm_node", &["--name"]).ok().map(|name| name.trim().to_owned());
     given("OCF_RESKEY_CRM_meta_on_node").or_else(asked)
 }
 
-/// Whether a cluster calls, and not a person or a test of the agent.
+/// Returns whether Pacemaker is the caller, rather than an operator or a test of the agent.
 fn is_asked_by_pacemaker() -> bool {
     given("OCF_RESKEY_crm_feature_set").is_some()
 }
 
-/// What the agent is and takes, in the words of OCF 1.0, which every Pacemaker and every tester of agents knows: `reload` there
-/// is what 1.1 calls `reload-agent`, for parameters that are not unique. With a tree that can be read its time-outs are that tree's.
+/// Returns the agent's metadata. If the tree file can be read, the timeouts are derived from it.
+///
+/// The format is OCF 1.0, which every version of Pacemaker and every agent tester understands. Its `reload`
+/// action, for parameters that are not unique, is called `reload-agent` in OCF 1.1.
 fn meta_data() -> String {
     let plan = given("OCF_RESKEY_tree").and_then(|_| Agent::here().ok()).and_then(|agent| agent.plan().ok());
     let (start, stop) = plan.map_or((120, 120), |plan| times(&plan, &mut Vec::new()));

@@ -1,4 +1,4 @@
-//! `woodward pacemaker`: trees for a site that has a Pacemaker.
+//! `woodward pacemaker`: generates configuration for running trees under Pacemaker.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -41,7 +41,7 @@ struct Generate {
     vars: Vec<(String, String)>,
 }
 
-/// Does it.
+/// Runs the command.
 pub fn run(args: Args) -> ExitCode {
     end(match args.verb {
         Verb::Generate(args) => generate(args),

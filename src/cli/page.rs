@@ -1,8 +1,9 @@
-//! The status page: one line per child, whatever is not up in full.
+//! Formats the status page, which has one row per child. Children that are not healthy are always listed.
 //!
-//! Columns: the tree with marks and ids (0-29), pid (right, to 35), for (to 43), restarts (to 53), reason (55-79). What
-//! is too long for its column goes on in the next line, never out of the page. A wide terminal widens the reason
-//! column. In a narrow one the columns move left, and a reason that does not fit goes below its row.
+//! The columns are the tree with marks and IDs (0-29), `pid` (right-aligned to 35), `for` (to 43), `restarts`
+//! (to 53) and the reason (55-79). Text that is too long for its column continues on the next line, so it
+//! never exceeds the page width. A wide terminal widens the reason column. In a narrow one the columns move
+//! left, and a reason that does not fit goes below its row.
 
 use std::collections::HashMap;
 use std::io::IsTerminal;
@@ -13,41 +14,44 @@ use crate::record::condition::{Condition, Conditions, Count, STOPPED_BY, Status}
 use crate::record::format::{self, is_within, leaf, span};
 use crate::runtime::view::{Held, Kind, Row, State};
 
-/// Right ends of the columns.
+/// The position at which the `pid` column ends.
 const PID: usize = 35;
+/// The width of the `for` column.
 const FOR: usize = 8;
+/// The width of the `restarts` column.
 const RESTARTS: usize = 10;
-/// From the right end of the pid column to the beginning of the reason.
+/// The distance from the end of the `pid` column to the start of the reason.
 const TO_REASON: usize = FOR + RESTARTS + 2;
-/// Where the strategy of a supervisor begins.
+/// The position at which the strategy of a supervisor starts.
 const STRATEGY: usize = 17;
-/// A supervisor with more children shows only those that are not up.
+/// Under a supervisor with more children than this, the healthy ones are summarized in one line.
 const MAX_CHILDREN_SHOWN: usize = 8;
 
-/// Everything a page is made from.
+/// The input for formatting a status page.
 #[derive(Clone, Copy, Debug)]
 pub struct Page<'a> {
-    /// Trees, or one subtree: each supervisor before its children.
+    /// The rows of whole trees or of one subtree. Each supervisor precedes its children.
     pub rows: &'a [Row],
     /// The conditions of those rows.
     pub conditions: &'a Conditions,
-    /// Host name; empty: not said.
+    /// The host name, or empty to omit it.
     pub host: &'a str,
-    /// Right end of the head line, behind how long the tree has been up: the daemon's version, or when it was last seen.
+    /// The text at the end of the heading, after the uptime: the daemon's version, or when it was last seen.
     pub daemon: &'a str,
-    /// No daemon runs: this is what was last known, and so many of its processes still live.
+    /// If no daemon is running, the number of processes that are still alive. The rows are then the last
+    /// known state.
     pub left: Option<usize>,
-    /// Of the terminal. At least 40.
+    /// The width of the terminal, at least 40.
     pub columns: usize,
-    /// Milliseconds since 1970, UTC.
+    /// The current time, in milliseconds since the Unix epoch.
     pub now: u64,
-    /// Seconds east of Greenwich.
+    /// The UTC offset, in seconds.
     pub zone: i32,
-    /// Also what is up, in crowds.
+    /// Whether to list healthy children even in large groups.
     pub all: bool,
-    /// There are other trees, so that only full paths are sure to be unique.
+    /// Whether there are other trees, in which case only full paths are sure to be unique.
     pub others: bool,
-    /// What the output can show.
+    /// The colors and characters that the output supports.
     pub style: Style,
 }
 
@@ -57,7 +61,8 @@ pub fn columns() -> usize {
     terminal_size::terminal_size().map_or(WIDTH, |(columns, _)| usize::from(columns.0).clamp(40, most))
 }
 
-/// The page: a head line, columns, and what to ask next. Lines end with newlines.
+/// Formats the page: a heading and a table for each tree, then suggested commands. Every line ends with a
+/// newline.
 pub fn page(page: &Page<'_>) -> String {
     let mut out = String::new();
     let mut rest = page.rows;
@@ -110,7 +115,7 @@ pub fn clause(sentence: &str) -> String {
     text.strip_prefix("It").map_or_else(|| text.to_owned(), |rest| format!("it{rest}"))
 }
 
-/// The last change of a row, and what it waits for, in one clause.
+/// Describes a row's last change and what it is waiting for, in one clause.
 pub fn reason(row: &Row, now: u64, zone: i32) -> String {
     let left = || row.next.as_deref().and_then(format::from_rfc3339).map(|next| next.saturating_sub(now));
     let since = format::from_rfc3339(&row.since);
@@ -179,7 +184,7 @@ pub fn how(status: Status<'_>, now: u64, zone: i32) -> String {
     }
 }
 
-/// `held by ana until 04:00: "mirror is being moved"`.
+/// Describes a hold, such as `held by ana until 04:00: "mirror is being moved"`.
 pub fn held_by(held: &Held, zone: i32) -> String {
     let mut text = format!("held by {}", held.by);
     if let Some(until) = held.until.as_deref().and_then(format::from_rfc3339) {
@@ -192,7 +197,7 @@ pub fn held_by(held: &Held, zone: i32) -> String {
     }
 }
 
-/// Whether a reason says no more than the state itself.
+/// Returns whether a reason only repeats the state.
 fn repeats(reason: &str, state: State) -> bool {
     matches!(
         (state, reason),
@@ -206,7 +211,7 @@ fn with(doing: &str, what: &str) -> String {
     if what.is_empty() || what == doing { doing.to_owned() } else { format!("{doing}: {what}") }
 }
 
-/// The mark of a row and its colour.
+/// Returns the symbol for a row and its color.
 pub fn marked(status: Status<'_>, style: Style) -> (&'static str, Colour) {
     let (unicode, ascii, colour) = mark(status);
     (if style.unicode { unicode } else { ascii }, colour)
@@ -226,7 +231,7 @@ fn mark(Status { row, verdict }: Status<'_>) -> (&'static str, &'static str, Col
     }
 }
 
-/// One line of the table, before it is laid out.
+/// One row of the table, before it is laid out.
 struct Entry {
     depth: usize,
     mark: (&'static str, &'static str, Colour),
@@ -322,7 +327,8 @@ impl Page<'_> {
         entries.iter().map(needed).max().unwrap_or(0).min(self.max_pid_end())
     }
 
-    /// Entries of all children of `rows[0]`; in a crowd one line for those that are up.
+    /// Appends table rows for all descendants of `rows[0]`. In a large group, the healthy children share one
+    /// row.
     fn children(&self, rows: &[Row], depth: usize, entries: &mut Vec<Entry>) {
         let mut subtrees = Vec::new();
         let mut rest = &rows[1..];
@@ -399,7 +405,8 @@ impl Page<'_> {
                 label = padded;
             }
         }
-        // Laid out first, painted last: the mark, not the same letter in an id.
+        // Add the color after the layout, and by position, because an ID may contain the same character as
+        // the mark.
         let painted = |line: &str| {
             let mut line = line.trim_end().to_owned();
             line.replace_range(lines.len()..lines.len() + mark.len(), &style.paint(colour, mark));
@@ -438,12 +445,13 @@ impl Page<'_> {
         }
     }
 
-    /// What to ask next, if anything is not well.
+    /// Suggests the `why` and `logs` commands to run, if any child needs attention.
     fn footer(&self) -> Option<String> {
         let short = Short::of(self.rows);
         let name =
             |row: &'_ Row| if self.others { row.path.clone() } else { short.name(&row.path).to_owned() };
-        // A supervisor that runs, or a child that only waits or was stopped with its tree, is not the cause.
+        // A running supervisor is not the cause, and neither is a child that is only waiting or was stopped
+        // with its tree.
         let rank = |row: &&Row| {
             let is_cause = match row.state {
                 State::Up | State::Starting | State::Stopping => row.kind != Kind::Supervisor,
@@ -476,7 +484,7 @@ impl Page<'_> {
     }
 }
 
-/// The shortest name of a path that is still unique.
+/// Shortens paths to their last component where that is unique.
 struct Short<'a> {
     leaves: HashMap<&'a str, u32>,
 }
@@ -490,7 +498,7 @@ impl<'a> Short<'a> {
         Short { leaves }
     }
 
-    /// The last id where it is unique, else all of it.
+    /// Returns the last component of `path` if it is unique, and otherwise the whole path.
     fn name<'b>(&self, path: &'b str) -> &'b str {
         match self.leaves.get(leaf(path)) {
             Some(1) => leaf(path),

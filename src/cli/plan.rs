@@ -1,5 +1,5 @@
-//! `woodward plan`: the resulting tree, start order, what each crash drags along, how long a stop may take; with PATH
-//! every key of one child and the line it comes from.
+//! `woodward plan`: shows a tree's start order, what each crash restarts, and how long a stop may take. With
+//! a path, it shows every key of that child and the line that sets it.
 
 mod draw;
 mod json;
@@ -38,7 +38,7 @@ pub struct Args {
     json: bool,
 }
 
-/// Does it.
+/// Runs the command.
 pub fn run(args: Args) -> ExitCode {
     report::end(show(args))
 }
@@ -88,7 +88,7 @@ fn find<'r>(reading: &'r Reading, asked: &str) -> Result<&'r str, Failure> {
     }
 }
 
-/// Every key of one child.
+/// Formats every key of one child.
 fn child(reading: &Reading, asked: &str) -> Result<String, Failure> {
     let path = find(reading, asked)?;
     let all: Vec<&WrittenKey> = reading.said.iter().filter(|written| written.path == path).collect();
@@ -107,7 +107,7 @@ fn child(reading: &Reading, asked: &str) -> Result<String, Failure> {
     Ok(text)
 }
 
-/// Every variable.
+/// Formats every variable with its value and origin.
 fn variables(reading: &Reading) -> String {
     table(
         reading
@@ -118,7 +118,7 @@ fn variables(reading: &Reading) -> String {
     )
 }
 
-/// Three columns: name, value, origin. A long value has its origin on the next line.
+/// Formats three columns: name, value and origin. After a long value, the origin goes on the next line.
 fn table(rows: Vec<[String; 3]>) -> String {
     let name = rows.iter().map(|[name, ..]| width(name)).max().unwrap_or(0);
     let origin = rows.iter().map(|[.., origin]| width(origin)).max().unwrap_or(0);
@@ -135,7 +135,7 @@ fn table(rows: Vec<[String; 3]>) -> String {
     text
 }
 
-/// Wrapped, the lines but the first indented.
+/// Wraps `text`, and indents all lines except the first by `indent`.
 fn lines(text: &str, indent: usize) -> String {
     let first = text.len() - text.trim_start().len();
     let mut out = String::new();

@@ -1,14 +1,14 @@
-//! `woodward ready`: the conditions of readiness and the checks of a tree for units of systemd.
+//! `woodward ready`: runs a tree's readiness probes and health checks inside systemd units.
 //!
 //! ```text
-//! ExecStartPost=woodward ready --tcp H:P              asks, and ends: 0 when it holds
-//! ExecStartPost=woodward ready --tcp H:P --health-…   asks, and ends; the sidecar goes on to watch
-//! ExecStart=woodward ready --log T … -- COMMAND       becomes COMMAND; the sidecar tells READY=1, watches
-//! ExecStopPost=woodward ready --drain                 waits until the sidecar has passed on the last lines
+//! ExecStartPost=woodward ready --tcp H:P              probes, and exits with 0 when the service is ready
+//! ExecStartPost=woodward ready --tcp H:P --health-…   the same; a sidecar process then runs health checks
+//! ExecStart=woodward ready --log T … -- COMMAND       executes COMMAND; a sidecar sends READY=1 and runs checks
+//! ExecStopPost=woodward ready --drain                 waits until the sidecar has forwarded the last output
 //! ```
 //!
-//! What holds of a condition in a tree holds here ([`crate::runtime::readiness`]), and so does what makes a service sick
-//! ([`crate::runtime::health::watch`]); [`ask`] and [`watch`] tell it to systemd.
+//! Probes ([`crate::runtime::readiness`]) and health checks ([`crate::runtime::health::watch`]) behave as
+//! they do in a tree. The modules [`probe`] and [`health`] report their results to systemd.
 
 mod ask;
 mod secrets;
@@ -32,8 +32,10 @@ use crate::report::{Code, Failure, say};
 use crate::runtime::readiness::FileStamp;
 use ask::Asking;
 
-/// For the last lines of a service that has ended. Less than the least time that our units usually have for a stop (5 s):
-/// with a journal that hangs, systemd would call the stop itself failed.
+/// How long `--drain` waits for the last output of a service that has exited.
+///
+/// It is shorter than the smallest stop timeout that generated units usually have (5 s). Otherwise a hung
+/// journald would make systemd report the stop as failed.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Run readiness probes and health checks in a systemd unit
@@ -207,7 +209,7 @@ impl Checks {
     }
 }
 
-/// Does what is asked for, whichever it is.
+/// Runs the command in the mode that the arguments select.
 pub fn run(args: Args) -> ExitCode {
     if args.drain {
         sidecar::drained(DRAIN_TIMEOUT);
@@ -225,7 +227,8 @@ pub fn run(args: Args) -> ExitCode {
     super::report::end(outcome.map(|()| Code::Done))
 }
 
-/// Behind the start: `ExecStartPost=`.
+/// Waits for readiness from `ExecStartPost=`. With a health check, leaves a sidecar process behind that runs
+/// it.
 fn behind(
     probe: Option<Probe>,
     within: Option<Duration>,
@@ -248,7 +251,8 @@ fn behind(
         return Err(Failure::usage("cannot watch a service: MAINPID is not set")
             .hint("run health checks from a service's ExecStartPost=, or add -- COMMAND"));
     }
-    // The verdict comes through a pipe: one byte is "ready", an end without it is not.
+    // The sidecar reports the result through a pipe. One byte means ready, and end-of-file without it means
+    // not ready.
     let (told, tell) = sidecar::pipe().map_err(|error| cannot("create a pipe", &error))?;
     let mut keep = asking.descriptors();
     keep.extend([told.as_raw_fd(), tell.as_raw_fd()]);
@@ -265,7 +269,7 @@ fn behind(
                     say(why);
                     return;
                 }
-                // Whoever waited for this may have been killed meanwhile.
+                // The write fails if the waiting process has been killed in the meantime.
                 if std::fs::File::from(tell).write(&[1]).is_ok() {
                     watch::watch(&asking, &health).await;
                 }
@@ -275,7 +279,7 @@ fn behind(
     }
 }
 
-/// Around the command: `ExecStart=`. Returns only when it could not be executed.
+/// Forks a sidecar and executes `command`, for `ExecStart=`. Returns only on an error.
 fn around(
     probe: Option<Probe>,
     within: Option<Duration>,
@@ -298,18 +302,19 @@ fn around(
     keep.extend(meeting.as_ref().map(AsRawFd::as_raw_fd));
     match sidecar::sidecar(&keep).map_err(|error| cannot("fork", &error))? {
         Side::Main => {
-            // What goes wrong from here on is said where it does not depend on the sidecar.
+            // Keep the original standard error, so that later errors do not depend on the sidecar.
             let complain = std::io::stderr().as_fd().try_clone_to_owned().map(std::fs::File::from);
             for (writer, number) in &taps.writers {
                 sidecar::put(writer, *number).map_err(|error| cannot("set up its descriptors", &error))?;
             }
-            // A service that says itself that it lives is told where; else READY=1 would count from it, too.
+            // Keep `NOTIFY_SOCKET` only for a service that sends watchdog pings. Otherwise its own `READY=1`
+            // would count too.
             let watchdog = std::env::var_os("WATCHDOG_USEC").is_some();
             let without = if watchdog { &sidecar::OURS[1..] } else { sidecar::OURS };
             let error = sidecar::execute(command, without);
             let program = command.first().map(|word| word.display().to_string()).unwrap_or_default();
             if let Ok(mut complain) = complain {
-                // Nobody is left to whom a failure of this could be told.
+                // There is nowhere left to report a failed write.
                 let _ = writeln!(complain, "cannot execute {program}: {error}");
             }
             std::process::exit(sidecar::CANNOT_EXECUTE.into());
@@ -321,7 +326,7 @@ fn around(
     }
 }
 
-/// The life of the sidecar of a command.
+/// Runs the sidecar of a command: forwards its output, reports readiness and runs the health checks.
 fn beside(asking: Asking, taps: Taps, meeting: Option<UnixListener>, health: Option<Health>) {
     let Ok(runtime) = runtime() else { return };
     let (told, over) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
@@ -339,7 +344,7 @@ fn beside(asking: Asking, taps: Taps, meeting: Option<UnixListener>, health: Opt
                 told.notify_one();
             });
         }
-        // How it failed, or that it takes too long, systemd says itself.
+        // systemd itself reports a failed start or a timeout.
         if asking.until_ready(Some(&told)).await.is_ok() {
             asking.tell("READY=1\nSTATUS=");
             asking.understood();
@@ -347,14 +352,14 @@ fn beside(asking: Asking, taps: Taps, meeting: Option<UnixListener>, health: Opt
                 watch::watch(&asking, health).await;
             }
         }
-        // The last lines of whoever can still write.
+        // Keep forwarding output until all writers have closed their pipes.
         while !states.iter().all(|state| state.is_over()) {
             over.notified().await;
         }
     });
 }
 
-/// Whoever comes is kept waiting until all that was written so far has been passed on.
+/// Serves `--drain` clients. Each connection is closed once all output written so far has been forwarded.
 async fn answer(meeting: tokio::net::UnixListener, states: Arc<[Arc<State>]>) {
     loop {
         let Ok((stream, _)) = meeting.accept().await else { return };
@@ -368,11 +373,11 @@ async fn answer(meeting: tokio::net::UnixListener, states: Arc<[Arc<State>]>) {
     }
 }
 
-/// Pipes in place of descriptors of the command.
+/// Pipes that replace some of the command's file descriptors, so that the sidecar can read what it writes.
 struct Taps {
-    /// What the command gets, and as which number.
+    /// The write ends, each with the descriptor number that it gets in the command.
     writers: Vec<(OwnedFd, RawFd)>,
-    /// What is read, and where it goes.
+    /// The read ends, each with the descriptor number that it replaces.
     readers: Vec<(OwnedFd, RawFd)>,
 }
 
@@ -381,7 +386,8 @@ impl Taps {
         let mut taps = Taps { writers: Vec::new(), readers: Vec::new() };
         match probe {
             Some(Probe::Log(_)) => {
-                // One pipe for both if both are one now: so the order of lines stays.
+                // If standard output and standard error are the same file, use one pipe for both to preserve
+                // the order of lines.
                 let one = sidecar::one_output();
                 for number in if one { 1..=1 } else { 1..=2 } {
                     let (reader, writer) = sidecar::pipe()?;
@@ -402,7 +408,7 @@ impl Taps {
         Ok(taps)
     }
 
-    /// What the command writes goes through the sidecar.
+    /// Returns whether the command's output passes through the sidecar.
     fn pass_on_output(&self, asking: &Asking) -> bool {
         matches!(asking.probe, Some(Probe::Log(_)))
     }
@@ -411,8 +417,11 @@ impl Taps {
         self.writers.iter().chain(&self.readers).map(|(fd, _)| fd.as_raw_fd())
     }
 
-    /// In the sidecar: reads them. Gives the states of the threads that pass on output, and the pipe for a newline.
-    /// `told`: the text was found; `over`: nobody can write any more.
+    /// Starts reading the pipes in the sidecar. Returns the states of the threads that forward output, and
+    /// the pipe of an `--fd` probe.
+    ///
+    /// `found` is notified when the text of a `--log` probe appears, and `closed` when a pipe has no writers
+    /// left.
     fn tapped(
         self,
         asking: &Asking,
@@ -443,7 +452,7 @@ impl Taps {
 }
 
 fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
-    crate::os::runtime::lasting().map_err(|error| cannot("begin", &error))
+    crate::os::runtime::lasting().map_err(|error| cannot("start the async runtime", &error))
 }
 
 fn cannot(what: &str, error: &std::io::Error) -> Failure {

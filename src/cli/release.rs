@@ -1,4 +1,4 @@
-//! `woodward release`.
+//! `woodward release`: resumes automatic restarts.
 
 use std::process::ExitCode;
 
@@ -14,7 +14,7 @@ pub struct Args {
     request: RequestArgs,
 }
 
-/// Releases them.
+/// Runs the command.
 pub fn run(args: Args) -> ExitCode {
     act(&args.request, &ChildRequest { verb: "release", who: &args.who, query: Vec::new() })
 }

@@ -1,4 +1,4 @@
-//! `woodward reload`.
+//! `woodward reload`: makes services reread their own configuration.
 
 use std::process::ExitCode;
 
@@ -14,7 +14,7 @@ pub struct Args {
     request: RequestArgs,
 }
 
-/// Has them reload.
+/// Runs the command.
 pub fn run(args: Args) -> ExitCode {
     act(&args.request, &ChildRequest { verb: "reload", who: &args.who, query: Vec::new() })
 }

@@ -1,5 +1,5 @@
-//! `woodward replay`: goes through a recorded engine trace, event by event, and shows what each one does; or through the
-//! history of a real run ([`super::story`]).
+//! `woodward replay`: steps through a recorded engine trace and shows what each input event does. It can also
+//! step through the history of a real run.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -43,7 +43,7 @@ pub struct Args {
     json: bool,
 }
 
-/// Does it.
+/// Runs the command.
 pub fn run(args: Args) -> ExitCode {
     report::end(replay(&args))
 }
@@ -84,7 +84,7 @@ fn replay(args: &Args) -> Result<Code, Failure> {
     Ok(Code::Done)
 }
 
-/// Waits for Enter; `false`: there is nobody to press it.
+/// Waits for Enter. Returns `false` at the end of standard input.
 fn asked_for_more() -> bool {
     std::io::stdin().lock().read_line(&mut String::new()).is_ok_and(|read| read > 0)
 }
@@ -101,7 +101,8 @@ fn read(file: &Path) -> Result<Replay, Failure> {
         .map_err(|failure: Failure| failure.hint("for a tree file, use woodward simulate"))
 }
 
-/// An engine that is told the events of a trace, and its state before the last one.
+/// Feeds the input events of a trace to an engine, and remembers the children's states to show what each step
+/// changes.
 #[derive(Default)]
 struct Debugger {
     engine: Engine,
@@ -110,7 +111,7 @@ struct Debugger {
 }
 
 impl Debugger {
-    /// One event and what follows from it, as text and as JSON.
+    /// Processes one input event. Returns the event, its effects and the state changes, as text and as JSON.
     fn step(&mut self, at: Time, event: Event, all: usize) -> (String, serde_json::Value) {
         self.steps += 1;
         let whom = generation(&event).map(|generation| match self.engine.path_of(generation) {
@@ -189,7 +190,7 @@ fn state(found: Option<&(State, Gen)>) -> String {
     if generation.0 == 0 { word } else { format!("{word} as {}", generation.0) }
 }
 
-/// The generation an event is about.
+/// Returns the generation that an input event refers to.
 fn generation(event: &Event) -> Option<Gen> {
     match event {
         Event::Started { generation }

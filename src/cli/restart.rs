@@ -1,4 +1,4 @@
-//! `woodward restart`.
+//! `woodward restart`: restarts services on request.
 
 use std::process::ExitCode;
 
@@ -20,7 +20,7 @@ pub struct Args {
     request: RequestArgs,
 }
 
-/// Restarts them.
+/// Runs the command.
 pub fn run(args: Args) -> ExitCode {
     let query = if args.only { vec![("only".to_owned(), "true".to_owned())] } else { Vec::new() };
     let request = ChildRequest { verb: "restart", who: &args.who, query };

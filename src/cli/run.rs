@@ -1,8 +1,10 @@
-//! `woodward run`: becomes the keeper of a daemon.
+//! `woodward run`: becomes the keeper and starts the daemon.
 //!
-//! This process is the parent of everything and knows nothing of trees, so it reads no more of them than the name of the
-//! first, which names the places. The daemon is this same program under the hidden verb `daemon`: it plans all trees
-//! before it binds or starts anything, and if one is wrong, all errors are said and both end with 78.
+//! This process is the parent of all others and knows nothing about trees. It only needs the ID of the first
+//! tree, which determines the paths of the socket and the state directories.
+//!
+//! The daemon is this same program, run with the hidden command `daemon`. It loads all trees before it binds
+//! a socket or starts anything. If a tree is invalid, it prints all errors, and both processes exit with 78.
 
 use std::ffi::{CString, OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -51,7 +53,7 @@ pub struct Args {
     pub(super) command: command::Args,
 }
 
-/// Does it.
+/// Runs the command.
 pub fn run(args: Args) -> ExitCode {
     if args.command.is_stray() {
         let message = "cannot read the command line: one of the options requires -- COMMAND";
@@ -84,7 +86,7 @@ fn prepare(mut args: Args) -> Result<(woodward_keeper::Config, Places), Failure>
     settings.doubtful.iter().for_each(|doubt| say(format_args!("warning: {doubt}")));
     let settings = settings.settings;
     let id = first_id(&mut args.trees, &settings)?;
-    // A socket that was named is looked at before anything is made: a refused run leaves nothing behind.
+    // Check an explicit socket before creating anything, so that a refused run leaves nothing behind.
     args.socket.as_deref().map_or(Ok(()), alone_on)?;
     let init = args.trees.init || std::process::id() == 1;
     let host = Host::here(&settings);
@@ -118,8 +120,10 @@ fn socket_from_environment() -> Option<PathBuf> {
     Some(socket)
 }
 
-/// The name of the first tree, which names the places; of a subtree its path, `acs+logging`: no tree can be called so.
-/// Without files: of those of this host.
+/// Returns the name used for the socket and the state directories: the ID of the first tree. If no files were
+/// given, fills in those installed on this host.
+///
+/// For a subtree, the name is its path in the form `acs+logging`, which cannot be the ID of a tree.
 fn first_id(trees: &mut Trees, settings: &Settings) -> Result<String, Failure> {
     if trees.files.is_empty() {
         trees.files = installed(&settings.trees)?;
@@ -143,7 +147,7 @@ fn first_id(trees: &mut Trees, settings: &Settings) -> Result<String, Failure> {
     first.ok_or_else(|| Failure::usage("cannot run: no tree file given"))
 }
 
-/// Where the run state of a run of these trees is.
+/// Returns the run state directory that `woodward run` uses for these trees.
 #[cfg(feature = "full")]
 pub(super) fn state_of(trees: &mut Trees, state: Option<&Path>) -> Result<PathBuf, Failure> {
     let settings = settings::load(&[]).map_err(unread)?.settings;
@@ -153,8 +157,8 @@ pub(super) fn state_of(trees: &mut Trees, state: Option<&Path>) -> Result<PathBu
     places.map(|places| places.run).map_err(failed)
 }
 
-/// The name of a tree, if it stands there as it is, without variables. The rest of the file may be spoilt: what runs by an
-/// earlier state of it is found by its name.
+/// Returns the ID in a tree file, if it is a literal without variables. Errors in the rest of the file are
+/// ignored, so that a tree started from an earlier version of it can still be found.
 pub(super) fn id_of(file: &Path) -> Option<String> {
     let text = encoding::decode(&crate::input::read(file).ok()?).ok()?;
     let (table, _) = toml::de::DeTable::parse_recoverable(&text);
@@ -167,7 +171,7 @@ fn is_id(text: &str) -> bool {
     !text.is_empty() && text.chars().all(plain) && !text.starts_with('.')
 }
 
-/// The trees of this host.
+/// Returns the tree files in the directory `trees`, sorted by name. Fails if there are none.
 pub(super) fn installed(trees: &Path) -> Result<Vec<PathBuf>, Failure> {
     let mut files = match crate::input::list(trees) {
         Err(error) if error.kind() == std::io::ErrorKind::TimedOut => {
@@ -186,7 +190,8 @@ pub(super) fn installed(trees: &Path) -> Result<Vec<PathBuf>, Failure> {
     }
 }
 
-/// What another woodward works with was not copied to here, as from a backup: its services would be taken for left ones.
+/// Fails if `state` is a copy of another woodward's run state, such as a restored backup. That woodward's
+/// services would be mistaken for leftover processes.
 pub(super) fn is_no_copy(state: &Path, what: &str) -> Result<(), Failure> {
     let Some(pid) = os::original_of(state) else { return Ok(()) };
     let at = state.display();
@@ -195,11 +200,12 @@ pub(super) fn is_no_copy(state: &Path, what: &str) -> Result<(), Failure> {
         .hint(format!("remove the copy with rm -r {at} (it does not contain the history)")))
 }
 
-/// Nobody answers on `socket`. The daemon will bind it; a second one is better told before it is anybody's keeper.
+/// Fails if another daemon is listening on `socket`. The daemon binds the socket later, but a second
+/// `woodward run` should fail before it becomes a keeper.
 fn alone_on(socket: &Path) -> Result<(), Failure> {
     match look(socket) {
         Ok(()) => Ok(()),
-        // A daemon whose keeper was killed: it ends, or the next keeper ends it.
+        // The keeper of this daemon was killed. The daemon will exit, or the next keeper will terminate it.
         Err(BindError::Running { pid, .. }) if is_soon_orphan(pid) => Ok(()),
         Err(BindError::Running { socket, pid }) => {
             let error = BindError::Running { socket, pid: keeper_of(pid) };
@@ -210,7 +216,8 @@ fn alone_on(socket: &Path) -> Result<(), Failure> {
     }
 }
 
-/// The process that was started as `woodward run`: the parent of `daemon`, if that is the same program.
+/// Returns the PID of the `woodward run` process: the parent of `daemon` if it runs the same program, and
+/// otherwise `daemon` itself.
 pub(super) fn keeper_of(daemon: i32) -> i32 {
     let program =
         |pid: i32| std::fs::read_link(format!("/proc/{pid}/exe")).ok().map(|exe| installed_at(&exe));
@@ -222,26 +229,27 @@ pub(super) fn keeper_of(daemon: i32) -> i32 {
     }
 }
 
-/// Where a program was executed from. A package that was upgraded since has put another file there, and a daemon that was
-/// started again is already of that one.
+/// Removes the ` (deleted)` suffix from the target of `/proc/PID/exe`. After a package upgrade, the keeper
+/// runs the deleted file while a restarted daemon runs the new one.
 fn installed_at(exe: &Path) -> PathBuf {
     let path = exe.as_os_str().as_bytes();
     OsStr::from_bytes(path.strip_suffix(b" (deleted)").unwrap_or(path)).into()
 }
 
-/// A killed keeper is the parent until it is gone, on a busy machine for some moments: it is waited for so long.
+/// Like [`is_orphan`], but first waits briefly for the keeper to exit. On a busy machine, a killed keeper
+/// remains the parent for a moment.
 fn is_soon_orphan(pid: i32) -> bool {
     const DYING: Duration = Duration::from_millis(300);
     is_orphan(pid) || os::ends_within(keeper_of(pid), DYING) && is_orphan(pid)
 }
 
-/// A `woodward daemon` that has lost its keeper, or has ended since it answered.
+/// Returns whether `pid` is a `woodward daemon` that has lost its keeper, or has exited since it responded.
 fn is_orphan(pid: i32) -> bool {
     let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     line.is_empty() || line.split(|b| *b == 0).nth(1) == Some(b"daemon") && keeper_of(pid) == pid
 }
 
-/// The command line of the daemon.
+/// Builds the command line of the daemon.
 fn daemon(args: &Args, places: &Places, notified: bool) -> Result<Vec<CString>, Failure> {
     let failed = |why: String| Failure::new(Code::Failed, format!("cannot run: {why}"));
     let program =

@@ -1,4 +1,4 @@
-//! For which children a verb is: paths, patterns, or everything.
+//! Selects the children that a command acts on: by path, by pattern, or all of them.
 
 use std::collections::HashSet;
 use std::iter::successors;
@@ -12,14 +12,14 @@ use crate::record::format::parent;
 use crate::report::Failure;
 use crate::runtime::view::Row;
 
-/// `*` stays within one id of a path.
+/// Makes `*` match only within one component of a path.
 const WHOLE_IDS: MatchOptions = MatchOptions {
     case_sensitive: true,
     require_literal_separator: true,
     require_literal_leading_dot: false,
 };
 
-/// Who is meant.
+/// The children selected on the command line.
 #[derive(clap::Args)]
 pub struct Selection {
     /// Services or supervisors: full paths, unique suffixes of paths, or patterns
@@ -32,13 +32,13 @@ pub struct Selection {
 }
 
 impl Selection {
-    /// These paths.
+    /// Selects the given paths.
     pub fn of(paths: Vec<String>) -> Selection {
         Selection { paths, all: false }
     }
 
-    /// Full paths, each once, in the order in which they were named; none is below another one. If one of them means
-    /// nothing, that is the failure.
+    /// Resolves the selection to full paths and their daemons, in the order given. Duplicates and paths below
+    /// another selected path are dropped. Fails if any argument matches nothing.
     pub fn locate<'c>(&self, client: &'c Client) -> Result<Vec<(&'c Endpoint, String)>, Failure> {
         let mut found: Vec<(&Endpoint, String)> = Vec::new();
         if self.all || self.paths.iter().any(|asked| is_pattern(asked)) {
@@ -80,7 +80,7 @@ pub(super) fn is_pattern(asked: &str) -> bool {
     asked.contains(['*', '?', '['])
 }
 
-/// The paths that a pattern fits, whole or with any end of them.
+/// Returns the paths that match `pattern`, either as a whole or in their last components.
 pub(super) fn matching<'a>(
     pattern: &str,
     paths: impl Iterator<Item = &'a str>,

@@ -1,4 +1,4 @@
-//! `woodward set`: what a service may use, changed while it runs.
+//! `woodward set`: changes the resource limits of a running service.
 
 use std::process::ExitCode;
 
@@ -41,7 +41,7 @@ pub struct Args {
     target: Target,
 }
 
-/// Does it.
+/// Runs the command.
 pub fn run(args: Args) -> ExitCode {
     report::end(set(&args))
 }

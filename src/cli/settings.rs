@@ -1,4 +1,4 @@
-//! `woodward settings`.
+//! `woodward settings`: shows each setting and where its value comes from.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -30,31 +30,31 @@ pub struct Args {
     target: Target,
 }
 
-/// The settings of one daemon, or of the one that would run.
+/// The settings of a running daemon, or those that a new daemon would use.
 #[derive(Debug, Serialize)]
 struct Sheet {
-    /// Trees of the daemon; empty: none runs.
+    /// The trees of the daemon, or empty if no daemon is running.
     trees: Vec<String>,
-    /// Its socket; null: none runs.
+    /// The socket of the daemon, or `None` if no daemon is running.
     socket: Option<PathBuf>,
     settings: Vec<Line>,
 }
 
-/// One setting.
+/// One setting of a daemon.
 #[derive(Debug, Serialize)]
 struct Line {
     #[serde(flatten)]
     setting: Setting,
-    /// What it would be if the daemon started now, if that is something else.
+    /// The value that a new daemon would use, if it differs.
     now: Option<Setting>,
 }
 
-/// Prints them.
+/// Runs the command.
 pub fn run(args: Args) -> ExitCode {
     report::end(print(&args))
 }
 
-/// What is said of a daemon that does not answer.
+/// Ends the warning about a daemon that does not respond.
 const MISSING: &str = "its settings are not shown";
 
 fn print(args: &Args) -> Result<Code, Failure> {
@@ -90,7 +90,7 @@ fn of_none(here: Loaded) -> Sheet {
 fn of_daemon(client: &Client, endpoint: &Endpoint, here: &Loaded) -> Result<Sheet, Problem> {
     let all: Vec<Setting> = client.get(endpoint, "/v1/settings")?;
     let line = |setting: Setting| {
-        // Flags are the daemon's own; what stands below them is not seen from here.
+        // A value from `--set` overrides the files and the environment, so it is not compared with them.
         let now = here.said.iter().find(|now| now.key == setting.key);
         let now = now.filter(|now| now.value != setting.value && setting.origin != "--set").cloned();
         Line { setting, now }

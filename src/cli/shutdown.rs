@@ -1,6 +1,6 @@
-//! `woodward shutdown`.
+//! `woodward shutdown`: stops all services, then woodward itself and its systemd unit.
 
-#![allow(clippy::disallowed_methods, reason = "a verb in the foreground asks systemctl; it is no service")]
+#![allow(clippy::disallowed_methods, reason = "a foreground command runs systemctl; it is not a service")]
 
 use std::process::{Command, ExitCode};
 use std::time::Duration;
@@ -20,9 +20,10 @@ use crate::os::clock;
 use crate::report::{self, Code, Failure};
 use crate::runtime::own_unit::{State, TIMEOUT, Unit};
 
-/// Between two looks at whether it has ended.
+/// The time between two checks of whether woodward has exited.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// A keeper whose daemon has ended on purpose ends at once, too.
+/// How long to wait for the keeper to exit after the daemon. If the daemon exited on purpose, the keeper
+/// follows immediately.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// Stop all services in order, then stop woodward itself
@@ -62,7 +63,7 @@ struct Request<'a> {
 }
 
 impl Request<'_> {
-    /// Prints a line of the text output; JSON output has none.
+    /// Prints `text`, unless the output is JSON.
     fn print(&self, text: &str) {
         if !self.json {
             wait::print(text);
@@ -70,7 +71,7 @@ impl Request<'_> {
     }
 }
 
-/// Ends them, one after the other.
+/// Runs the command. The selected daemons are shut down one after the other.
 pub fn run(args: Args) -> ExitCode {
     report::end(shut_down(&args).map(|()| Code::Done))
 }
@@ -79,14 +80,14 @@ fn shut_down(args: &Args) -> Result<(), Failure> {
     let wait = Wait::start("shut down", &args.timeout);
     let stops_unit = stops_unit();
     let client = match args.target.client() {
-        // Somebody has shut woodward down, and its unit goes down for that.
+        // woodward has already been shut down, which is why systemd is now stopping its unit.
         Err(failure) if failure.code == Code::NoDaemon && stops_unit.is_some() => return Ok(()),
         client => client?,
     };
     let request = Request { message: args.message.as_deref(), no_wait: args.no_wait, json: args.json };
     let mut outcome = Ok(());
     for endpoint in meant(args, &client, stops_unit.as_ref())? {
-        // One that refuses keeps no other from its end.
+        // A failure in one daemon must not keep the others from shutting down.
         let ended = end_watched(&client, endpoint, &request, Some(&wait));
         for tree in endpoint.daemon.trees.iter().filter(|_| args.json) {
             let problem = ended.as_ref().err().map(|failure| Problem {
@@ -98,12 +99,13 @@ fn shut_down(args: &Args) -> Result<(), Failure> {
         }
         outcome = outcome.and(ended);
     }
-    // Of all that there are it has not reached these.
+    // With `--all`, a daemon that did not respond counts as a failure.
     let missed = client.silent().filter(|_| args.all && stops_unit.is_none());
     outcome.and(missed.map_or(Ok(()), |silent| Err(Failure::from(silent.clone()))))
 }
 
-/// The unit whose `ExecStop=` this is, if it is one: systemd tells it how the service has fared.
+/// Returns the unit whose `ExecStop=` is running this command, if any. systemd sets `SERVICE_RESULT` in that
+/// case.
 fn stops_unit() -> Option<Unit> {
     std::env::var_os("SERVICE_RESULT")?;
     Unit::around(i32::try_from(std::process::id()).ok()?)
@@ -119,11 +121,11 @@ fn meant<'c>(
         return Ok(all);
     }
     if let Some(own) = stops_unit.filter(|_| args.trees.is_empty()) {
-        // Its own may have ended already: what another unit runs is not meant then.
+        // This unit's daemon may have exited already. The daemon of another unit must not be chosen instead.
         let unit = |endpoint: &Endpoint| Unit::around(i32::try_from(endpoint.daemon.pid).ok()?);
         all.retain(|endpoint| unit(endpoint).is_none_or(|unit| unit == *own));
     }
-    // One that says nothing runs as well, and may be the one that is meant.
+    // A daemon that does not respond is still running, and may be the intended one.
     let silent = client.silent().filter(|_| stops_unit.is_none());
     let is_clear = all.len() == 1 && silent.is_none() || all.is_empty() && stops_unit.is_some();
     if args.trees.is_empty() && is_clear {
@@ -143,7 +145,7 @@ fn meant<'c>(
                 continue;
             }
             if let Some(silent) = silent {
-                // It may well be a tree of that one.
+                // The tree may belong to the daemon that does not respond.
                 return Err(Failure::from(silent.clone()));
             }
             let failure = Failure::usage(format!("cannot shut down {asked}: no such tree is running"));
@@ -159,12 +161,12 @@ fn meant<'c>(
     Ok(found)
 }
 
-/// Ends one, and waits for it unless `no_wait`.
+/// Shuts down one daemon, and waits for woodward to exit unless `no_wait` is set.
 pub(super) fn end(client: &Client, endpoint: &Endpoint, no_wait: bool) -> Result<(), Failure> {
     end_watched(client, endpoint, &Request { no_wait, ..Request::default() }, None)
 }
 
-/// Like [`end`], and tells `wait` what the shutdown is waiting for.
+/// Like [`shut_down_daemon`], and also keeps `wait` informed of what the shutdown is waiting for.
 fn end_watched(
     client: &Client,
     endpoint: &Endpoint,
@@ -185,7 +187,7 @@ fn end_watched(
         begun = true;
         let step: Step = serde_json::from_str(text).map_err(|error| misread(&error))?;
         if no_wait {
-            // It has begun; the rest is not waited for.
+            // The shutdown has begun, so abort the stream instead of waiting for the rest.
             return Err(Problem::new(0, ""));
         }
         wait::print(&if request.json { format!("{text}\n") } else { printer.step(&step, clock::wall()) });
@@ -197,8 +199,8 @@ fn end_watched(
     }
     wait::print(&printer.close());
     wait.inspect(|wait| wait.for_text(format!("woodward to exit (pid {keeper})")));
-    // The stream may break off when the daemon ends; before anything was told it is a refusal, but where nothing ran that could be
-    // told of.
+    // The stream may break off when the daemon exits. An error before the first message is a refusal, unless
+    // woodward has exited because there was nothing to stop.
     if let (Err(problem), false) = (told, begun)
         && !(problem.code == Code::TryAgain.number() && has_ended(keeper, started))
     {
@@ -207,7 +209,7 @@ fn end_watched(
         else {
             return Err(failure);
         };
-        // The daemon may not have its unit stopped; this one may.
+        // The daemon is not permitted to stop its unit, but this process runs as root and is.
         systemctl(unit.words(&["stop"])).map_err(|why| {
             Failure::new(Code::Failed, format!("cannot stop {unit}: {why}")).hint(unit.command("stop"))
         })?;
@@ -223,7 +225,7 @@ fn end_watched(
     follow(&unit, restarts, request)
 }
 
-/// Whether woodward ends now: after the death of its daemon alone it goes on.
+/// Returns whether the keeper exits within a short time. It keeps running if only the daemon has died.
 fn has_ended(keeper: i32, started: u64) -> bool {
     let until = clock::now() + PATIENCE;
     while is_there(keeper, started) && clock::now() < until {
@@ -232,16 +234,16 @@ fn has_ended(keeper: i32, started: u64) -> bool {
     !is_there(keeper, started)
 }
 
-/// The unit that systemd would start again after the end of this daemon's keeper, and how often it has done so.
+/// Returns the unit that systemd would restart when this daemon's keeper exits, and its restart count so far.
 fn unit_of(daemon: i32) -> Option<(Unit, u64)> {
-    // Not every user may see that it is the same program.
+    // Use the parent PID directly, because not every user may check that the parent runs the same program.
     let keeper = stat(daemon).split(' ').nth(1)?.parse().ok()?;
     let unit = Unit::around(keeper)?;
     let state = State::parse(&systemctl(unit.question()).ok()?);
     state.could_restart(keeper).then_some((unit, state.restarts))
 }
 
-/// Returns when systemd has done with it, too.
+/// Waits until systemd has finished stopping the unit, and stops it if systemd has restarted it.
 fn follow(unit: &Unit, restarts: u64, request: &Request<'_>) -> Result<(), Failure> {
     let mut state = State::default();
     while let Ok(answer) = systemctl(unit.question()) {
@@ -252,23 +254,23 @@ fn follow(unit: &Unit, restarts: u64, request: &Request<'_>) -> Result<(), Failu
         Client::pause(RETRY_DELAY);
     }
     if state.is_restarted(restarts) {
-        // A daemon of the first release has not told systemd.
+        // A daemon from the first release does not ask systemd to stop its unit.
         systemctl(unit.words(&["stop"])).map_err(|why| {
             let message = format!("cannot stop {unit}, which systemd has restarted: {why}");
             Failure::new(Code::Failed, message).hint(unit.command("stop"))
         })?;
     } else if !state.is_down() {
-        // Somebody else has started it since.
+        // The unit was started again in the meantime.
         return Ok(());
     }
     request.print(&format!("{unit}: stopped; start it again with {}\n", unit.command("start")));
     Ok(())
 }
 
-/// What it answers, or complains of.
+/// Runs a `systemctl` command. Returns its standard output, or its standard error if it fails.
 fn systemctl(command: Vec<String>) -> Result<String, String> {
     let [program, words @ ..] = &command[..] else { return Err("no command".to_owned()) };
-    // One that hangs holds up nobody for ever.
+    // Set a timeout so that a hung systemd does not block the command forever.
     let mut command = Command::new(program);
     command.args(words).env("SYSTEMD_BUS_TIMEOUT", TIMEOUT.as_secs().to_string());
     let output = command.output().map_err(|error| format!("{program}: {error}"))?;
@@ -276,14 +278,14 @@ fn systemctl(command: Vec<String>) -> Result<String, String> {
     if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
 }
 
-/// Whether a process that was `started` then goes on: it may have ended without having been asked how, and its number may be
-/// another one's by now.
+/// Returns whether the process is still running. A zombie does not count, and neither does a process that
+/// reused the PID, which has a different start time than `started`.
 fn is_there(pid: i32, started: u64) -> bool {
     let stat = stat(pid);
     !stat.is_empty() && !stat.starts_with(['Z', 'X']) && clock::started(pid) == started
 }
 
-/// What the kernel says of a process from its state on; nothing of one that is gone.
+/// Returns `/proc/PID/stat` from the state field on, or an empty string if the process is gone.
 fn stat(pid: i32) -> String {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit_once(") ").map(|(_, rest)| rest.to_owned()).unwrap_or_default()

@@ -1,4 +1,4 @@
-//! `woodward signal`.
+//! `woodward signal`: sends a signal to a service.
 
 use std::process::ExitCode;
 
@@ -19,16 +19,16 @@ pub struct Args {
     request: RequestArgs,
 }
 
-/// The full name of a signal.
+/// Parses a signal and returns its full name.
 fn signal(text: &str) -> Result<String, String> {
     Ok(quantities::signal_name(quantities::signal(text)?))
 }
 
-/// Sends it.
+/// Runs the command.
 pub fn run(args: Args) -> ExitCode {
     let name = match (signal(&args.signal), signal(&args.path)) {
         (Ok(name), _) => name,
-        // The order of kill(1).
+        // The arguments are swapped, in the order that `kill(1)` uses.
         (Err(_), Ok(_)) => {
             let message = format!("cannot send a signal: \"{}\" is not a signal name", args.signal);
             let hint = format!("put the service first: woodward signal {} {}", args.signal, args.path);

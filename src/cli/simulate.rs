@@ -1,4 +1,4 @@
-//! `woodward simulate`: the engine under a virtual clock, driven by the tree file alone.
+//! `woodward simulate`: runs the engine on a tree file with a virtual clock, without starting any process.
 
 mod fault;
 mod world;
@@ -57,7 +57,7 @@ pub struct Args {
     json: bool,
 }
 
-/// Does it.
+/// Runs the command.
 pub fn run(args: Args) -> ExitCode {
     report::end(simulate(args))
 }
@@ -72,7 +72,7 @@ fn simulate(args: Args) -> Result<Code, Failure> {
     Ok(Code::Done)
 }
 
-/// A fault with the full path of its child.
+/// Replaces the fault's path with the full path of the service that it names.
 fn resolved(plan: &Plan, fault: Fault) -> Result<Fault, Failure> {
     let paths = || plan.workers.iter().map(|worker| worker.path.as_str());
     match resolve::candidates(&fault.path, paths())[..] {
@@ -90,7 +90,7 @@ fn resolved(plan: &Plan, fault: Fault) -> Result<Fault, Failure> {
     }
 }
 
-/// Everything that is printed.
+/// Runs the simulation and returns its output.
 fn story(plan: &Plan, faults: Vec<Fault>, json: bool) -> String {
     let mut telling = Telling { plan, json, text: String::new(), lines: 0 };
     let mut world = World::new(plan);
@@ -140,7 +140,7 @@ fn story(plan: &Plan, faults: Vec<Fault>, json: bool) -> String {
     telling.text
 }
 
-/// Between a tree at rest and the next thing that happens to it.
+/// The virtual time between the tree settling and the next fault or stop.
 const PAUSE: Duration = Duration::from_secs(10);
 
 struct Telling<'p> {
@@ -150,7 +150,7 @@ struct Telling<'p> {
     lines: usize,
 }
 
-/// What is printed of a tree that never rests.
+/// The maximum number of lines printed, which matters for a tree that never settles.
 const MAX_LINES: usize = 400;
 
 impl Telling<'_> {
@@ -164,7 +164,7 @@ impl Telling<'_> {
         }
     }
 
-    /// One line: time, name, what.
+    /// Writes one line with the time, the child's name and the text.
     fn line(&mut self, at: Time, path: &str, what: &str) {
         if self.json {
             let _ =
@@ -193,7 +193,7 @@ impl Telling<'_> {
         self.plan.workers.iter().map(|worker| worker.path.as_str()).chain(supervisors)
     }
 
-    /// The id, if no other child has it, else the path below the root.
+    /// Returns the child's ID if it is unique, and otherwise its path below the root.
     fn name<'a>(&self, path: &'a str) -> &'a str {
         let id = format::leaf(path);
         match self.paths().filter(|other| format::leaf(other) == id).nth(1) {
@@ -202,7 +202,7 @@ impl Telling<'_> {
         }
     }
 
-    /// How many are up.
+    /// Writes how many services are up.
     fn state(&mut self, world: &World<'_>) {
         let (up, others) = world.children();
         self.line(world.now, &self.plan.tree.id, &format!("{up} of {} up", up + others.len()));
@@ -250,7 +250,7 @@ impl Telling<'_> {
     }
 }
 
-/// What a reader of causes and effects needs; reports and requests to start only repeat it.
+/// Returns whether an event is shown. `starting` events and OTP reports only repeat other events.
 fn matters(fact: &FactLine) -> bool {
     !fact.is(FactKind::Starting) && !fact.is_report()
 }
@@ -268,7 +268,7 @@ fn word(state: State) -> &'static str {
     }
 }
 
-/// `1:02:03.456`, from 0.
+/// Formats a virtual time, such as `1:02:03.456`.
 fn clock(at: Time) -> String {
     let (seconds, ms) = (at.0 / 1000, at.0 % 1000);
     match seconds {

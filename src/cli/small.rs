@@ -1,5 +1,5 @@
-//! The command line of the small build (`--no-default-features`): what an init in a container needs. The verbs it has
-//! are those of the full build, word for word; those it has not are refused by name.
+//! The command line of the small build (`--no-default-features`), which has only what a container's init
+//! needs. Its commands have the same syntax as in the full build. Other commands are refused by name.
 
 mod command;
 mod run;
@@ -20,7 +20,7 @@ pub use crate::report;
 use crate::runtime::view::Row;
 use report::{Code, Failure, end};
 
-/// Milliseconds between two questions while waiting.
+/// The time between two queries while waiting, in milliseconds.
 const RETRY_DELAY: u16 = 100;
 
 const HELP: &str = "\
@@ -42,7 +42,7 @@ This build has no other commands (why, logs, events, start, stop, restart,
 hold, release, plan, simulate, ...) and does not read settings files.
 ";
 
-/// Reads the command line and does what it says.
+/// Parses the command line and runs the command.
 pub fn main() -> ExitCode {
     let mut words: VecDeque<OsString> = std::env::args_os().skip(1).collect();
     if words.front().is_some_and(|verb| verb == stage::VERB) {
@@ -83,20 +83,20 @@ pub fn main() -> ExitCode {
     end(done)
 }
 
-// ---- reading
+// ---- Parsing
 
-/// A command line, taken apart.
+/// A parsed command line.
 #[derive(Default)]
 struct Line {
-    /// Option and value; of a flag the empty one.
+    /// The options and their values. A flag has an empty value.
     options: Vec<(String, String)>,
     operands: Vec<OsString>,
-    /// Behind `--`.
+    /// The arguments after `--`.
     command: Vec<OsString>,
 }
 
 impl Line {
-    /// `valued` options have a value behind them or after `=`.
+    /// Parses `words`. The options in `valued` take a value, either as the next argument or after `=`.
     fn read(words: VecDeque<OsString>, valued: &[&str], flags: &[&str]) -> Result<Line, Failure> {
         let mut line = Line::default();
         let mut words = words.into_iter();
@@ -137,7 +137,7 @@ impl Line {
         self.options.iter().any(|(option, _)| option == name)
     }
 
-    /// All values of an option, each read by `parse`.
+    /// Returns all values of an option, each converted by `parse`.
     fn all<T>(&self, name: &str, parse: impl Fn(&str) -> Result<T, String>) -> Result<Vec<T>, Failure> {
         let values = self.options.iter().filter(|(option, _)| option == name);
         values
@@ -212,7 +212,7 @@ fn read_daemon(words: VecDeque<OsString>) -> Result<daemon::Args, Failure> {
     })
 }
 
-// ---- verbs
+// ---- Commands
 
 fn check(words: VecDeque<OsString>) -> Result<Code, Failure> {
     let mut line = Line::read(words, &["var"], &["init"])?;
@@ -270,13 +270,13 @@ fn is_up(words: VecDeque<OsString>) -> Result<Code, Failure> {
     }
 }
 
-// ---- asking
+// ---- Querying daemons
 
 fn asked(line: &Line) -> Option<String> {
     Some(line.operands.first()?.to_string_lossy().replace('#', "%23"))
 }
 
-/// Asks every daemon there is, or the one at `--socket`.
+/// Sends a GET request to the daemon at `--socket`, or else to every daemon, and returns the response bodies.
 fn ask(line: &Line, address: &str) -> Result<Vec<Vec<u8>>, Failure> {
     let named = std::env::var_os("WOODWARD_SOCKET").filter(|value| !value.is_empty()).map(PathBuf::from);
     if let Some(socket) = line.path("socket")?.or(named) {
@@ -289,7 +289,7 @@ fn ask(line: &Line, address: &str) -> Result<Vec<Vec<u8>>, Failure> {
     for socket in host.sockets() {
         match get(&socket, address) {
             Ok(answer) => answers.push(answer),
-            // Left behind by somebody who was killed.
+            // The socket was left behind by a daemon that was killed.
             Err(Problem { code: 69, .. }) => {}
             Err(other) => problem = Some(other),
         }

@@ -1,4 +1,4 @@
-//! `woodward start`.
+//! `woodward start`: starts services and instances of templates.
 
 use std::process::ExitCode;
 
@@ -25,7 +25,7 @@ fn pair(text: &str) -> Result<(String, String), String> {
     }
 }
 
-/// Starts them.
+/// Runs the command.
 pub fn run(args: Args) -> ExitCode {
     if !args.args.is_empty() && args.who.paths.len() != 1 {
         return Failure::usage("cannot start instances of several templates at once")

@@ -1,4 +1,4 @@
-//! `woodward status`.
+//! `woodward status`: shows the condition of services, from the daemons or else from the history.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
@@ -44,7 +44,7 @@ pub struct Args {
     target: Target,
 }
 
-/// Shows it.
+/// Runs the command.
 pub fn run(args: Args) -> ExitCode {
     if !args.watch {
         return report::end(show(&args).and_then(|shown| {
@@ -60,10 +60,10 @@ pub fn run(args: Args) -> ExitCode {
     })
 }
 
-/// What is shown.
+/// The result of one status query.
 struct Shows {
     text: String,
-    /// Why that is not all, or only what was last known.
+    /// Why the text is incomplete, or is only the last known state.
     failure: Option<Failure>,
 }
 
@@ -155,7 +155,8 @@ fn show_path(args: &Args, path: Option<&str>) -> Result<Shows, Failure> {
             let silent = client.silent().filter(|_| path.is_none());
             Ok(Shows { text, failure: silent.map(|silent| silent.clone().into()) })
         }
-        // Perhaps a path of a tree whose own daemon does not run; what another node has is no affair of an old life here.
+        // The path may belong to a tree whose own daemon is not running. If another node runs it, an old
+        // history on this node is irrelevant.
         Err(failure)
             if failure.code == Code::Usage
                 && path.is_some_and(|path| cluster::place_of_unknown(&client, path).is_none()) =>
@@ -267,7 +268,7 @@ fn details(
     Ok(away + &detail::detail(&shown, &verdict, &subtree, looks))
 }
 
-/// A text in lines of the page; all but the first are indented.
+/// Wraps `text` to the page width, and indents all lines except the first.
 fn hanging(text: &str) -> Vec<String> {
     let lines = wrap(text, columns() - 2).into_iter().enumerate();
     lines.map(|(n, line)| if n == 0 { line } else { format!("  {line}") }).collect()
@@ -299,8 +300,8 @@ fn json(report: &Report) -> Result<String, Failure> {
     }
 }
 
-/// What was last known of trees that are not `running`, from the history, with the failure `absent`; if there is nothing
-/// to be shown, `unknown` is the failure.
+/// Shows the last known state of trees that are not `running`, together with the failure `absent`. Fails with
+/// `unknown` if the history has nothing to show.
 fn not_running(
     args: &Args,
     path: Option<&str>,
@@ -325,8 +326,11 @@ fn not_running(
     Ok(Shows { text, failure: Some(absent) })
 }
 
-/// The tree that was seen last in full, and those of which something lives; of the others a line each, if they were seen
-/// lately, and of the rest how many there are.
+/// Formats the trees that are not running.
+///
+/// * The most recently seen tree, and trees that still have processes, are shown in full.
+/// * Other trees that ran recently get one line each.
+/// * Older trees are only counted.
 fn folded(args: &Args, known: &[Last], now: u64) -> String {
     let latest = known.iter().map(|last| last.seen).max().unwrap_or(0);
     let whole = |last: &&Last| args.all || last.seen == latest || Last::living(&last.rows) > 0;

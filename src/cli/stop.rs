@@ -1,4 +1,4 @@
-//! `woodward stop`.
+//! `woodward stop`: stops services.
 
 use std::process::ExitCode;
 
@@ -17,7 +17,7 @@ pub struct Args {
     request: RequestArgs,
 }
 
-/// Stops them.
+/// Runs the command.
 pub fn run(args: Args) -> ExitCode {
     let request = ChildRequest { verb: "stop", who: &args.who, query: Vec::new() };
     if args.dry_run { preview(&args.request, &request) } else { act(&args.request, &request) }

@@ -1,9 +1,9 @@
-//! `woodward replay` of a real run: its history, fact by fact, and whose state each one changed.
+//! `woodward replay` for a real run: steps through its history and shows which state each event changed.
 //!
-//! It is the facts that are gone through, not the engine's events: every fact of a history is there for as long as the
-//! history goes back, over restarts of daemons and of the machine, whereas the engine could be run again only from the
-//! start of its tree, and a daemon that takes over begins in the middle. The engine's own traces are of `simulate` and
-//! of its tests; `replay` reads them too.
+//! It replays the recorded events, not the engine's input events. The history is complete as far back as it
+//! goes, across restarts of the daemon and the machine. The engine could only be rerun from the start of its
+//! tree, and a daemon that takes over begins in the middle. Engine traces come from `simulate` and from
+//! tests, and `replay` reads them too.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -17,7 +17,8 @@ use crate::record::format;
 use crate::report::{Code, Failure};
 use crate::runtime::view::State;
 
-/// The facts of a history directory, or of the daemon of that name; `None`: it is neither.
+/// Reads the events of a history directory, or of the tree with that name. Returns `None` if `what` is
+/// neither.
 pub fn find(what: &Path, state: Option<&Path>) -> Result<Option<Vec<FactLine>>, Failure> {
     let kept = match what.is_dir() {
         true => Some(Kept { history: Some(what.to_owned()), run: None }),
@@ -34,7 +35,7 @@ pub fn find(what: &Path, state: Option<&Path>) -> Result<Option<Vec<FactLine>>, 
     }
 }
 
-/// The rows of a history up to some fact.
+/// Replays a history, and keeps the status rows as of the latest event.
 pub struct Story {
     zone: fn(u64) -> i32,
     day: String,
@@ -43,12 +44,13 @@ pub struct Story {
 }
 
 impl Story {
-    /// Before the first fact. `zone`: seconds that times of day are east of Greenwich at a moment.
+    /// Creates an empty replay. `zone` returns the UTC offset in seconds at a given time.
     pub fn new(zone: fn(u64) -> i32) -> Story {
         Story { zone, day: String::new(), steps: 0, rows: BTreeMap::new() }
     }
 
-    /// One fact and what it changes; `all`: how many there are.
+    /// Applies one event, and returns it as text with the state change that it causes. `all` is the total
+    /// number of events.
     pub fn step(&mut self, fact: &FactLine, all: usize) -> String {
         self.steps += 1;
         let mut text = String::new();
@@ -80,7 +82,7 @@ impl Story {
         text
     }
 
-    /// How everything was in the end.
+    /// Returns the final state of every child.
     pub fn end(&self) -> String {
         let mut text = format!("end after {} events\n", self.steps);
         for Folded { row, .. } in self.rows.values() {
@@ -92,7 +94,7 @@ impl Story {
 
 fn state_text(found: Option<(State, u64)>) -> String {
     match found {
-        None => "not there".to_owned(),
+        None => "absent".to_owned(),
         Some((state, 0)) => format!("{state:?}").to_lowercase(),
         Some((state, generation)) => format!("{} as {generation}", format!("{state:?}").to_lowercase()),
     }
@@ -122,7 +124,7 @@ mod tests {
         2026-11-21
         1/4  03:13:21.000  woodward  daemon started
         2/4  03:13:22.000  t/a  starting  (incident 0001)
-            t/a: not there -> starting as 2
+            t/a: absent -> starting as 2
         3/4  03:13:23.000  t/a  ready  (incident 0001)
             t/a: starting as 2 -> up as 2
         4/4  03:13:24.000  t/a  ended: exit 1  (incident 0001)

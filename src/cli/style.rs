@@ -1,4 +1,4 @@
-//! How things look: marks, colours, widths, line breaks; and how they are shown again and again.
+//! Terminal output: symbols, colors, widths and line wrapping, and the refresh loop of `--watch`.
 
 use std::io::IsTerminal;
 use std::time::Duration;
@@ -7,10 +7,10 @@ use crate::control::client::Client;
 use crate::record::format::printable;
 use crate::report::{self, Failure};
 
-/// Columns of output.
+/// The default width of the output, in columns.
 pub const WIDTH: usize = 80;
 
-/// What woodward draws beyond ASCII, and what stands for it elsewhere.
+/// The non-ASCII characters that woodward prints, each with its ASCII replacement.
 const DRAWN: [(char, &str); 12] = [
     ('…', "..."),
     ('·', "."),
@@ -26,34 +26,35 @@ const DRAWN: [(char, &str); 12] = [
     ('▲', "^"),
 ];
 
-/// What the output can show.
+/// The capabilities of the output device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Style {
-    /// Marks and lines beyond ASCII.
+    /// Whether non-ASCII symbols and lines can be shown.
     pub unicode: bool,
-    /// ANSI colours.
+    /// Whether ANSI colors can be shown.
     pub colour: bool,
 }
 
-/// Colours, each used for one thing.
+/// The colors of the output. Each has one meaning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Colour {
-    /// Up.
+    /// A service that is up.
     Green,
-    /// What is over and went well.
+    /// A service that has completed successfully.
     DimGreen,
-    /// On its way.
+    /// A service that is starting or degraded.
     Yellow,
-    /// Parked, given up.
+    /// A service that has failed or is parked.
     BoldRed,
-    /// Held.
+    /// A service that is held.
     Cyan,
-    /// Stopped; what is only there for orientation.
+    /// A service that is stopped, or secondary text such as column headings.
     Dim,
 }
 
 impl Style {
-    /// For standard output: colours on a terminal without `NO_COLOR`, marks by the locale.
+    /// Returns the style for standard output. Colors are used on a terminal unless `NO_COLOR` is set, and
+    /// Unicode if the locale is UTF-8.
     pub fn here() -> Style {
         let set = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         let locale = ["LC_ALL", "LC_CTYPE", "LANG"].iter().find_map(|name| set(name)).unwrap_or_default();
@@ -66,13 +67,13 @@ impl Style {
         }
     }
 
-    /// Neither colours nor anything but ASCII, or as the arguments say.
+    /// Returns a style without colors.
     #[cfg(test)]
     pub const fn plain(unicode: bool) -> Style {
         Style { unicode, colour: false }
     }
 
-    /// `text` in `colour`, if colours are shown.
+    /// Returns `text` in `colour`, if colors are enabled.
     pub fn paint(self, colour: Colour, text: &str) -> String {
         if !self.colour {
             return text.to_owned();
@@ -88,18 +89,20 @@ impl Style {
         format!("\x1b[{code}m{text}\x1b[0m")
     }
 
-    /// The line that leads down to children.
+    /// Returns the vertical line that connects a supervisor to its children.
     pub fn line(self) -> &'static str {
         if self.unicode { "│" } else { "|" }
     }
 
-    /// Something goes on.
+    /// Returns an ellipsis.
     pub fn dots(self) -> &'static str {
         if self.unicode { "…" } else { "..." }
     }
 
-    /// `text` with what woodward draws itself as the locale can show it. Letters stay: without a locale (containers,
-    /// cron, units) they are UTF-8 all the same.
+    /// Replaces woodward's own symbols in `text` with ASCII if the locale requires it.
+    ///
+    /// Other characters are kept, because output is usually UTF-8 even without a locale, as in containers,
+    /// cron jobs and units.
     pub fn text(self, text: &str) -> String {
         if self.unicode || text.is_ascii() {
             return text.to_owned();
@@ -115,20 +118,20 @@ impl Style {
     }
 }
 
-/// Shows it again every second, until the program is ended.
+/// Prints the result of `show` every second, until the program is interrupted.
 pub fn watch(show: impl Fn() -> Result<String, Failure>) -> ! {
     let style = Style::here();
     loop {
         let text = show().unwrap_or_else(|failure| format!("{failure}\n"));
-        // Home, text, and away with the rest: without a blank moment in between.
+        // Move the cursor home, overwrite the text and clear the rest, which avoids flicker.
         let over = |text: &str| format!("\x1b[H{}\x1b[J", text.replace('\n', "\x1b[K\n"));
         report::print(&if style.colour { over(&text) } else { format!("{text}\n") });
         Client::pause(Duration::from_secs(1));
     }
 }
 
-/// `text` in lines of at most `width` characters, broken at blanks where there are any. What it has of a service's or a person's
-/// words cannot steer a terminal.
+/// Wraps `text` into lines of at most `width` characters, breaking at spaces where possible. Control
+/// characters are neutralized, so that text from a service or an operator cannot control the terminal.
 pub fn wrap(text: &str, width: usize) -> Vec<String> {
     let mut lines = Vec::new();
     let mut line = String::new();
@@ -160,12 +163,12 @@ pub fn wrap(text: &str, width: usize) -> Vec<String> {
     lines
 }
 
-/// Columns that `text` takes in a terminal.
+/// Returns the number of terminal columns that `text` occupies.
 pub fn width(text: &str) -> usize {
     unicode_width::UnicodeWidthStr::width(text)
 }
 
-/// Blanks.
+/// Returns `n` spaces.
 pub fn blanks(n: usize) -> String {
     " ".repeat(n)
 }

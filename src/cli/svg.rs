@@ -1,4 +1,5 @@
-//! Pictures: a plan and an incident as SVG, for a page or for print. Colours follow the reader's theme.
+//! Draws plans and incidents as SVG images, for web pages or print. The colors follow the reader's light or
+//! dark theme.
 
 use std::fmt::Write;
 
@@ -9,10 +10,11 @@ use crate::record::format::leaf;
 use crate::record::kinds::FactKind;
 use crate::record::why::Why;
 
-/// Height of a line, and its text.
+/// The height of a line, in pixels.
 const LINE: usize = 22;
+/// The font size, in pixels.
 const FONT: usize = 13;
-/// Of one letter of it, about.
+/// The approximate width of a character, in pixels.
 const LETTER: f64 = 7.9;
 
 struct Picture {
@@ -47,7 +49,7 @@ impl Picture {
     }
 }
 
-/// A tree: who is below whom, in which wave each starts, and, at the right, with whom its crash restarts what.
+/// Draws a tree: its hierarchy, the start wave of each child, and what a crash of each child restarts.
 pub fn plan(plan: &Plan) -> String {
     let mut picture = Picture::new();
     let depth = widest(&plan.tree.root, 1).max(plan.tree.id.chars().count()) as f64 * LETTER + 40.0;
@@ -58,7 +60,7 @@ pub fn plan(plan: &Plan) -> String {
     picture.end(&format!("the tree {}", plan.tree.id))
 }
 
-/// Letters that names take, with their indentation.
+/// Returns the width of the longest ID in characters, including its indentation.
 fn widest(supervisor: &Supervisor, depth: usize) -> usize {
     let one = |child: &woodward_engine::spec::Child| match &child.kind {
         Kind::Supervisor(inner) => widest(inner, depth + 1).max(2 * depth + child.id.chars().count()),
@@ -101,8 +103,8 @@ fn below(picture: &mut Picture, supervisor: &Supervisor, depth: usize, column: f
     }
 }
 
-/// An incident on its time line: a row for each who took part, what happened to it where it happened. Long quiet times are
-/// drawn shorter than they were.
+/// Draws an incident as a timeline, with one row for each child involved. Long gaps between events are
+/// compressed.
 pub fn why(why: &Why) -> String {
     let mut picture = Picture::new();
     picture.text(10.0, LINE - 6, "", &why.answer);
@@ -114,7 +116,7 @@ pub fn why(why: &Why) -> String {
         }
     }
     let names = who.iter().map(|path| leaf(path).chars().count()).max().unwrap_or(0) as f64 * LETTER;
-    // Each step has room for its own text; the time in between is drawn by its logarithm.
+    // Each step gets room for its text, and the gaps between steps are on a logarithmic scale.
     let (mut x, mut last) = (names + 30.0, 0);
     let top = picture.height;
     let rows = |path: &str| who.iter().position(|known| *known == path).unwrap_or(0);
@@ -158,7 +160,7 @@ pub fn why(why: &Why) -> String {
     picture.end(&why.answer)
 }
 
-/// Text is text, also where it looks like a tag.
+/// Escapes text for XML.
 fn escaped(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {

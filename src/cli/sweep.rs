@@ -1,4 +1,4 @@
-//! `woodward sweep`.
+//! `woodward sweep`: terminates the processes that a killed woodward left behind.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -35,7 +35,7 @@ pub struct Args {
     within: Duration,
 }
 
-/// Ends it.
+/// Runs the command.
 pub fn run(args: Args) -> ExitCode {
     end(sweep(args).map(|()| Code::Done))
 }
@@ -62,7 +62,8 @@ fn sweep(mut args: Args) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The run state of a tree that is called by its name: its file may be gone.
+/// Returns the run state directory if the argument is the ID of a tree instead of a file. The tree file may
+/// no longer exist.
 fn left_of_name(args: &Args) -> Option<PathBuf> {
     let [name] = &args.trees.files[..] else { return None };
     if name.exists() {
@@ -71,7 +72,8 @@ fn left_of_name(args: &Args) -> Option<PathBuf> {
     host().kept(args.state.as_deref()).remove(name.to_str()?)?.run
 }
 
-/// Ends what a killed woodward left in this state directory; how many processes there were.
+/// Terminates the processes that a killed woodward left in this run state directory, and returns their
+/// number.
 pub(super) fn ended(state: &Path, within: Duration) -> Result<usize, Failure> {
     let cannot = |why: String| Failure::new(Code::Failed, format!("cannot sweep {}: {why}", state.display()));
     run::is_no_copy(state, "sweep")?;

@@ -131,7 +131,7 @@ fn finish(file: &Path, common: &Common, imported: Result<Imported, Vec<String>>)
         report::say(format_args!("note: {note}"));
     }
     for left in &imported.left {
-        report::say(format_args!("not imported: {left}"));
+        report::say(format_args!("left: {left}"));
     }
     report::say(match imported.left.len() {
         0 => "everything was imported".to_owned(),

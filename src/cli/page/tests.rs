@@ -40,7 +40,7 @@ fn supervisor(path: &str, strategy: &str, seconds: u64) -> Row {
 
 const DAYS: u64 = 3 * 86_400 + 4 * 3600;
 
-/// The page of the design.
+/// Returns the rows of the example tree that most tests use.
 fn drawn() -> Vec<Row> {
     let text = |text: &str| Some(text.to_owned());
     let mut rows = vec![

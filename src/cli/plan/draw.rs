@@ -1,4 +1,4 @@
-//! The drawing of a plan: one line per child, wave by wave.
+//! Formats a plan as a table with one line per child, ordered by start wave.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,26 +16,26 @@ use crate::record::format;
 use crate::secrets::{hide, hide_arguments, hide_value};
 use crate::tree::Known;
 
-/// Columns in front of the ids.
+/// The width of the `wave` column, which precedes the IDs.
 const FRONT: usize = 6;
-/// Columns of `ready when`.
+/// The width of the `ready when` column.
 const READY: usize = 21;
-/// Columns of `within`.
+/// The width of the `within` column.
 const WITHIN: usize = 6;
-/// For so many supervisors it is said what happens if all their services fail.
+/// The maximum number of supervisors for which the plan shows what happens if all their services fail.
 const MAX_ACCOUNTS: usize = 16;
 
 struct Drawing<'a> {
     plan: &'a Plan,
     style: Style,
-    /// Columns of `child`.
+    /// The width of the `child` column.
     child: usize,
     text: String,
-    /// Children with the same patience.
+    /// The paths of the services, grouped by how long their crashes are tolerated.
     patience: BTreeMap<Patience, Vec<String>>,
 }
 
-/// The whole tree.
+/// Formats the plan of a whole tree.
 pub fn tree(plan: &Plan, variables: &[Known], style: Style) -> String {
     let child = widest(&plan.tree.root, 0).clamp(20, 30);
     let mut drawing = Drawing { plan, style, child, text: String::new(), patience: BTreeMap::new() };
@@ -48,7 +48,7 @@ pub fn tree(plan: &Plan, variables: &[Known], style: Style) -> String {
     drawing.text
 }
 
-/// Columns that ids take, with their indentation.
+/// Returns the width of the longest ID, including its indentation.
 fn widest(supervisor: &Supervisor, depth: usize) -> usize {
     let front = |wave: usize| if depth == 0 { 0 } else { 2 * (depth - 1) + wave.to_string().len() + 1 };
     let children = outline::children(supervisor).iter().zip(outline::waves(supervisor));
@@ -83,7 +83,7 @@ impl Drawing<'_> {
         }
     }
 
-    /// One line; `indent` is that of the id.
+    /// Writes one row of the table. `depth` determines the indentation of the ID.
     fn row(&mut self, [wave, child, ready, within, restarts]: [&str; 5], depth: usize) {
         let label = match depth {
             0 => format!("{wave:>4}  {child}"),
@@ -156,7 +156,8 @@ impl Drawing<'_> {
         }
     }
 
-    /// What a supervisor's end restarts: itself, or it and others.
+    /// Names the children that restart when the supervisor at index `at` gives up: `it`, followed by any
+    /// siblings.
     fn it(&self, group: &[usize], at: usize, supervisor: &Supervisor) -> String {
         let others = group
             .iter()
@@ -173,7 +174,8 @@ impl Drawing<'_> {
         }
     }
 
-    /// How long crashes are put up with, children alike together.
+    /// Writes how long crashes are tolerated, with one line for each group of services that have the same
+    /// tolerance.
     fn patience(&mut self) {
         let all = self.patience.len() == 1;
         for (patience, paths) in std::mem::take(&mut self.patience) {
@@ -198,7 +200,8 @@ impl Drawing<'_> {
         }
     }
 
-    /// What becomes of services that crash at the same time, for a cause that they share.
+    /// Writes what happens if all services of a supervisor crash at the same time, as they would from a
+    /// common cause.
     fn together(&mut self) {
         let accounts = failing::accounts(&self.plan.tree);
         for (above, paths) in accounts.into_iter().filter(|(_, paths)| paths.len() > 1).take(MAX_ACCOUNTS) {
@@ -246,7 +249,7 @@ pub(super) fn longest_stop(plan: &Plan) -> Option<Duration> {
     }
 }
 
-/// `rest_for_one, 5 in 1m`.
+/// Formats a supervisor's strategy and restart limit, such as `rest_for_one, 5 in 1m`.
 fn flags(supervisor: &Supervisor) -> String {
     let period = format::span(Duration::from_secs(supervisor.period.into()));
     format!("{}, {} in {}", supervisor.strategy.name(), supervisor.intensity, period.replace(' ', ""))
@@ -261,11 +264,11 @@ fn then(exhausted: Exhausted) -> &'static str {
     }
 }
 
-/// What a crash of a worker restarts, and what its own limit does.
+/// Describes what a crash of a service restarts, and what happens when it exceeds its own restart limit.
 fn drags(supervisor: &Supervisor, group: &[usize], at: usize, path: &str) -> String {
     let children = outline::children(supervisor);
     let child = &children[at];
-    // A temporary sibling is stopped with its group and does not come back.
+    // A temporary sibling is stopped with its restart group and is not started again.
     let temporary = |at: &usize| children[*at].restart == Restart::Temporary;
     let names = |group: &mut dyn Iterator<Item = &usize>| {
         group.map(|at| children[*at].id.to_string()).collect::<Vec<_>>().join(", ")
@@ -314,7 +317,7 @@ pub(super) fn ready_when(worker: Option<&WorkerPlan>, child: &Child, secrets: &[
     text
 }
 
-/// The part of an address that differs: `…:3201`.
+/// Shortens an address to its port, such as `…:3201`.
 fn port(address: &str) -> String {
     let address =
         address.strip_prefix("corbaloc:").map_or(address, |rest| rest.split('/').next().unwrap_or(rest));
@@ -329,7 +332,7 @@ fn within(child: &Child) -> String {
     }
 }
 
-/// At most so many characters; a text in quotes keeps its closing quote.
+/// Truncates `text` to `columns` characters. A quoted text keeps its closing quote.
 fn shorten(text: &str, columns: usize, style: Style) -> String {
     if width(text) <= columns || text.starts_with("left out") {
         return text.to_owned();

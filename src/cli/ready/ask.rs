@@ -1,4 +1,4 @@
-//! Waits for a condition, as long as the main process lives and there is time.
+//! Waits for a readiness probe to succeed, until the main process exits or the timeout expires.
 
 use std::os::fd::RawFd;
 use std::time::Duration;
@@ -12,35 +12,37 @@ use crate::record::format::span;
 use crate::runtime::readiness::{self, ATTEMPT_TIMEOUT, COMMAND_TIMEOUT, FileStamp, NotReady, until};
 use crate::secrets::hide;
 
-/// Two stamps of the same moment differ by so much: the kernel counts births in hundredths of a second, and stamps of
-/// files in ticks.
+/// The tolerance when a process's start time is compared with a file's timestamp. The kernel counts the
+/// former in hundredths of a second and the latter in ticks.
 const GRAIN: Duration = Duration::from_millis(20);
 
-/// Who begins to ask when the time is over already, on a busy machine, asks for so long all the same. systemd waits longer.
+/// The minimum time spent probing, even if the timeout has already expired because the machine is busy.
+/// systemd's own timeout is longer.
 const LATE: Duration = Duration::from_millis(500);
 
-/// A condition, and whose.
+/// A readiness probe and the service that it applies to.
 pub(super) struct Asking {
-    /// `None`: only `settle`.
+    /// The probe. With `None`, the service only has to run for `settle`.
     pub(super) probe: Option<Probe>,
-    /// What was at the place of a file before the start; `None`: nobody looked.
+    /// The state of the probed file before the start, or `None` if it was not recorded.
     pub(super) before: Option<FileStamp>,
     pub(super) within: Option<Duration>,
     pub(super) settle: Duration,
-    /// The main process of the unit; `None`: by hand, outside of a unit.
+    /// The main process of the unit, or `None` if the command was run outside a unit.
     pub(super) main: Option<Process>,
     pub(super) manager: Option<Manager>,
-    /// What is shown to nobody.
+    /// The secrets to mask in messages.
     pub(super) secrets: Vec<String>,
 }
 
-/// The main process of the unit that this is a command of; `None`: it is none. Fails when it has ended.
+/// Returns the main process of the unit that runs this command, or `None` outside a unit. Fails if the
+/// process has exited.
 pub(super) fn main_process() -> Result<Option<Process>, String> {
     let number = std::env::var("MAINPID").ok().and_then(|text| text.parse::<i32>().ok());
     let own = std::process::id().to_string();
     match number {
         Some(pid) => Process::open(pid).map(Some).map_err(|_| gone(Some(pid))),
-        // systemd names a main process as long as there is one.
+        // systemd sets `MAINPID` as long as the unit has a main process.
         None if std::env::var("SYSTEMD_EXEC_PID").is_ok_and(|pid| pid == own) => Err(gone(None)),
         None => Ok(None),
     }
@@ -52,27 +54,28 @@ fn gone(pid: Option<i32>) -> String {
 }
 
 impl Asking {
-    /// Descriptors that it needs.
+    /// Returns the file descriptors that must stay open in the sidecar.
     pub(super) fn descriptors(&self) -> Vec<RawFd> {
         let main = self.main.as_ref().map(Process::descriptor);
         main.into_iter().chain(self.manager.as_ref().map(Manager::descriptor)).collect()
     }
 
-    /// Tells systemd, if it listens. What it does not take is lost: nobody waits for it.
+    /// Sends a notification to systemd, if there is a notify socket. A message that cannot be sent is
+    /// dropped.
     pub(super) fn tell(&self, text: &str) {
         if let Some(manager) = &self.manager {
             let _ = manager.tell(text);
         }
     }
 
-    /// Returns when systemd has understood what it was told; without an answer nothing is lost but the wait for it.
+    /// Waits until systemd has processed the earlier notifications. A missing reply is ignored.
     pub(super) fn understood(&self) {
         if let Some(manager) = &self.manager {
             let _ = manager.understood();
         }
     }
 
-    /// Returns when the main process has ended, if there is one.
+    /// Completes when the main process exits. Never completes if there is none.
     pub(super) async fn ended(&self) {
         match &self.main {
             Some(main) => main.ended().await,
@@ -80,8 +83,8 @@ impl Asking {
         }
     }
 
-    /// Returns when the condition has held for `settle`, or why it does not. `told` is notified when the process itself
-    /// has said it, in its output or through its descriptor.
+    /// Waits until the probe has succeeded and `settle` has passed, or returns why the service is not ready.
+    /// `told` is notified when the service signals readiness through its output or its descriptor.
     pub(super) async fn until_ready(&self, told: Option<&Notify>) -> Result<(), String> {
         let age = self.main.as_ref().and_then(Process::age).unwrap_or_default();
         let left = self.within.map(|within| within.saturating_sub(age).max(LATE.min(within)));
@@ -142,7 +145,7 @@ impl Asking {
     }
 }
 
-/// Asks once.
+/// Runs a probe once.
 pub(super) async fn ask(probe: &Probe) -> Result<(), NotReady> {
     match probe {
         Probe::Exec(command) => sidecar::run(command).await.map_err(NotReady::new),
@@ -153,10 +156,10 @@ pub(super) async fn ask(probe: &Probe) -> Result<(), NotReady> {
     }
 }
 
-/// Looks for a text in lines that come in pieces.
+/// Searches for a text in output that arrives in arbitrary chunks.
 pub(super) struct Lines {
     finder: memchr::memmem::Finder<'static>,
-    /// The end of the last piece, as far as a text that goes on in the next one can begin in it.
+    /// The end of the previous chunks, long enough to find a match that spans chunks.
     rest: Vec<u8>,
     found: bool,
 }
@@ -167,7 +170,7 @@ impl Lines {
         Lines { finder, rest: Vec::new(), found: false }
     }
 
-    /// Whether a line contains the text, now for the first time.
+    /// Scans the next chunk. Returns `true` only the first time that the text is found.
     pub(super) fn look(&mut self, piece: &[u8]) -> bool {
         if self.found {
             return false;

@@ -6,7 +6,8 @@
 use crate::plan::{Check, Health, Probe};
 use crate::tree::is_secret_name;
 
-/// What is secret in the words of a condition and of checks; `named` are further variables that are secret.
+/// Returns the secrets in the arguments of a readiness probe and a health check. `named` lists additional
+/// secret variables.
 pub(super) fn of(probe: Option<&Probe>, health: Option<&Health>, named: &[String]) -> Vec<String> {
     let checked = health.and_then(|health| match &health.check {
         Check::Probe(probe) => Some(probe),

@@ -1,17 +1,19 @@
-//! Health of a service under systemd: woodward's own watch ([`crate::runtime::health::watch`]), and systemd's watchdog as
-//! its arm.
+//! Runs health checks for a service under systemd. woodward's own logic ([`crate::runtime::health::watch`])
+//! decides, and systemd's watchdog stops the service.
 //!
 //! ```text
-//! begins            WATCHDOG_USEC=   as long as a hang takes to be found, and LEEWAY: if this process goes, systemd acts
-//! an answer, a miss WATCHDOG=1       this process watches
-//! a hang            WATCHDOG=trigger systemd ends the service, and Restart= decides
+//! at the start       WATCHDOG_USEC=    the time to detect a hang, plus LEEWAY; if this process dies, systemd acts
+//! after each check   WATCHDOG=1        this process is still checking
+//! when unhealthy     WATCHDOG=trigger  systemd kills the service, and Restart= decides what follows
 //! ```
 //!
-//! What it relies on ($WOODWARD_RELIES_ON) is looked at when it does not answer: while one of these is not up it is not
-//! asked, and while one is in doubt itself, which its text of status says, the verdict waits.
-//!
-//! The unit needs no `WatchdogSec=`, so the service finds no `WATCHDOG_USEC` that it would take for its own. While the unit
-//! is being stopped nothing is triggered: a service that shuts down owes nobody an answer.
+//! * When the service does not respond, its dependencies (`$WOODWARD_RELIES_ON`) are queried. Checks are
+//!   paused while one of them is not up. The verdict is postponed while the status text of one shows that it
+//!   is failing its own checks.
+//! * The unit needs no `WatchdogSec=`, so the service gets no `WATCHDOG_USEC` that it could mistake for its
+//!   own.
+//! * The watchdog is not triggered while the unit is stopping, because a service that is shutting down need
+//!   not respond.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -27,17 +29,17 @@ use crate::runtime::readiness::{LastLook, NotReady, still_fresh};
 use crate::secrets::hide;
 use crate::units::readiness::RELIES_ON;
 
-/// So much later than this process systemd finds a hang itself.
+/// How much later than this process systemd's own watchdog timeout detects a hang.
 const LEEWAY: Duration = Duration::from_secs(10);
-/// While systemd has not yet said what it was asked, it is told this often that this process watches.
+/// The interval of watchdog pings while waiting for `systemctl`.
 const MEANWHILE: Duration = Duration::from_secs(2);
 
-/// A text of status that begins like this is in doubt.
+/// The prefix of the status text of a service that is failing its health checks.
 const NOT_WELL: &str = "not well: ";
 
 type Answer<'a> = Pin<Box<dyn Future<Output = Result<(), NotReady>> + 'a>>;
 
-/// Watches until the main process has ended.
+/// Runs health checks until the main process exits.
 pub(super) async fn watch(asking: &Asking, health: &Health) {
     if let Check::Watchdog(every) = health.check {
         return begin(asking, health.start_after, every).await;
@@ -57,7 +59,8 @@ pub(super) async fn watch(asking: &Asking, health: &Health) {
                 None => std::future::pending().await,
             }
         };
-        // What happens next; a step of the watch only when it is known how those are that it relies on.
+        // Wait for the next input. It is passed to the state machine only after the state of the dependencies
+        // is known.
         let next = tokio::select! {
             biased;
             () = asking.ended() => return,
@@ -109,7 +112,7 @@ pub(super) async fn watch(asking: &Asking, health: &Health) {
                 Todo::Sick => {
                     let is_being_stopped = tokio::select! {
                         biased;
-                        // What systemd says may be of the next one.
+                        // After an exit, systemd's answer could describe the next run of the unit.
                         () = asking.ended() => return,
                         stopping = is_being_stopped(asking) => stopping,
                     };
@@ -130,13 +133,13 @@ pub(super) async fn watch(asking: &Asking, health: &Health) {
             }
         }
         if suspended {
-            // Nobody is asked, and so nobody is found to hang.
+            // No checks run while suspended, so keep the watchdog from expiring.
             asking.tell("WATCHDOG=1");
         }
     }
 }
 
-/// A service that speaks for itself: its time begins now, and systemd minds it.
+/// Arms systemd's watchdog after `start_after`, for a service that sends its own watchdog pings.
 async fn begin(asking: &Asking, start_after: Duration, every: Duration) {
     tokio::select! {
         () = asking.ended() => {}
@@ -147,11 +150,11 @@ async fn begin(asking: &Asking, start_after: Duration, every: Duration) {
     }
 }
 
-/// What happens next to a watch.
+/// The next input for the health check's state machine.
 enum Next {
-    /// An answer to this question.
+    /// The result of the check with this number.
     Answer(u32, Result<(), NotReady>),
-    /// Its time has come; whether that is heard of too late.
+    /// The timer has expired. The flag is whether it fired too late.
     Due(bool),
 }
 
@@ -160,16 +163,16 @@ fn moment(late: bool, others: Others) -> Moment<'static> {
     Moment { now: clock::now(), down, doubt, late, pressure: &pressure::around }
 }
 
-/// How those are that a service relies on.
+/// The state of a service's dependencies.
 #[derive(Clone, Copy, Default)]
 struct Others {
-    /// One of them is not up.
+    /// Whether any dependency is not up.
     down: bool,
-    /// One of them misses answers.
+    /// Whether any dependency is failing its health checks.
     doubt: bool,
 }
 
-/// Units that a service relies on. They are looked at only while it does not answer.
+/// The units that a service depends on. They are queried only while the service does not respond.
 struct Relied(Vec<String>);
 
 impl Relied {
@@ -178,7 +181,7 @@ impl Relied {
         Relied(units.split_ascii_whitespace().map(str::to_owned).collect())
     }
 
-    /// If systemd cannot be asked, the service is judged alone.
+    /// Queries the units. If systemd cannot be queried, they are assumed to be healthy.
     async fn look(&self, asking: &Asking) -> Others {
         if self.0.is_empty() {
             return Others::default();
@@ -193,7 +196,8 @@ impl Relied {
     }
 }
 
-/// `last_look`: at the file that it writes, if that is what shows its health.
+/// Starts one health check. `last_look` keeps the previous observation of the file for a `--health-file`
+/// check.
 fn question<'a>(check: &'a Check, last_look: &'a LastLook) -> Answer<'a> {
     Box::pin(async move {
         match check {
@@ -204,7 +208,8 @@ fn question<'a>(check: &'a Check, last_look: &'a LastLook) -> Answer<'a> {
     })
 }
 
-/// systemd says that it is stopping this unit. Asked only when a verdict is due; without an answer it is not.
+/// Returns whether systemd is stopping this unit, or `false` if it does not answer. Only called when the
+/// service is unhealthy.
 async fn is_being_stopped(asking: &Asking) -> bool {
     let Some(unit) = sidecar::own_unit() else { return false };
     show(asking, &["ActiveState"], &[unit])
@@ -212,8 +217,10 @@ async fn is_being_stopped(asking: &Asking) -> bool {
         .is_some_and(|output| output.contains("ActiveState=deactivating"))
 }
 
-/// What systemd says of units; `None`: systemctl has waited for it in vain. No shorter time is set to it: on a busy machine a
-/// service that shuts down, or whose elder is down, would be taken for one that hangs.
+/// Returns the output of `systemctl show`, or `None` if the command fails.
+///
+/// There is no timeout beyond that of `systemctl`. With a shorter one, a busy machine could make a service
+/// look hung when it is shutting down or a dependency is down.
 async fn show(asking: &Asking, properties: &[&str], units: &[String]) -> Option<String> {
     let scope = if std::env::var_os("MANAGERPID").is_some() { "--user" } else { "--system" };
     let properties = format!("--property={}", properties.join(","));

@@ -1,4 +1,4 @@
-//! Faults on the command line: `PATH[=REASON][*TIMES][@TIME]`.
+//! Parses the faults on the command line: `PATH[=REASON][*TIMES][@TIME]`.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -7,34 +7,34 @@ use woodward_engine::Exit;
 
 use crate::diagnostic::quantities;
 
-/// What happens to a child.
+/// A fault to simulate in one service.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Fault {
-    /// As written, later the full path.
+    /// The path as the user wrote it, until it is resolved to the full path.
     pub path: String,
-    /// The exit reason.
+    /// The kind of fault.
     pub reason: Reason,
-    /// How often; `None`: always.
+    /// How often the fault occurs, or `None` for always.
     pub times: Option<u32>,
-    /// When, on the clock of the simulation; `None`: 10 s after the tree has come to rest.
+    /// The virtual time of the fault, or `None` for 10 s after the tree has settled.
     pub at: Option<Duration>,
 }
 
-/// Kinds of faults.
+/// The kinds of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
-    /// It ends by itself.
+    /// The service exits on its own.
     Ends(Exit),
-    /// Its start fails.
+    /// The service fails to start.
     FailsToStart,
-    /// It is started and never ready.
+    /// The service starts but never becomes ready.
     HangsInStart,
-    /// It does not end when asked.
+    /// The service ignores the request to stop.
     HangsInStop,
 }
 
 impl Reason {
-    /// How it ends, if it does.
+    /// Returns the exit status, if the fault is an exit.
     pub fn exit(self) -> Option<Exit> {
         match self {
             Reason::Ends(exit) => Some(exit),
@@ -42,7 +42,8 @@ impl Reason {
         }
     }
 
-    /// It is about starts: one that runs is ended first.
+    /// Returns whether the fault affects starts. A running service is then crashed first, so that it starts
+    /// again.
     pub fn is_about_starts(self) -> bool {
         matches!(self, Reason::FailsToStart | Reason::HangsInStart)
     }
@@ -56,7 +57,7 @@ impl FromStr for Fault {
 
     fn from_str(text: &str) -> Result<Fault, String> {
         let (rest, at) = match text.rsplit_once('@') {
-            // An id may end in `@0`.
+            // An ID may end in `@0`, so only a suffix with a unit counts as a time.
             Some((rest, time)) if time.ends_with(char::is_alphabetic) => match quantities::duration(time) {
                 Ok(time) => (rest, Some(time)),
                 Err(_) => (text, None),

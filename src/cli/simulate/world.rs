@@ -1,12 +1,13 @@
-//! The world of a simulation: a virtual clock, and workers that do what a tree file says of them and nothing else.
+//! The simulated environment: a virtual clock, and services that behave exactly as their tree file describes.
 //!
-//! | asked for | outcome |
+//! | Request | Result |
 //! |---|---|
-//! | start | executed after 1 ms; ready 100 ms later if there is a condition, plus `settle`; a one-shot is done after 100 ms |
-//! | ask | ended, exit 0, after 20 ms |
-//! | kill | ended by SIGKILL after 1 ms |
+//! | Start | Executed after 1 ms. Ready 100 ms later if there is a probe, plus `settle`. A one-shot is done after 100 ms. |
+//! | Stop | Exits with 0 after 20 ms. |
+//! | Kill | Killed by SIGKILL after 1 ms. |
 //!
-//! A [`Fault`] makes one worker do something else. Events of a moment come before its deadlines.
+//! A [`Fault`] changes the behavior of one service. Input events are delivered before deadlines that are due
+//! at the same time.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -24,39 +25,39 @@ const EXECUTED: Duration = Duration::from_millis(1);
 const READY: Duration = Duration::from_millis(100);
 const ENDS: Duration = Duration::from_millis(20);
 const KILLED: Duration = Duration::from_millis(1);
-/// A crash that is repeated comes so long after the child is up again.
+/// The time between a service becoming ready again and its next repeated crash.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// A tree that is not at rest after so long never will be.
+/// A tree that has not settled after this much virtual time is assumed never to settle.
 const HORIZON: Duration = Duration::from_secs(3600);
-/// Nor one that needs more steps.
+/// A tree that has not settled after this many steps is assumed never to settle.
 const MAX_STEPS: usize = 500_000;
 
-/// A tree on a virtual clock.
+/// A tree that runs on a virtual clock.
 pub struct World<'p> {
     plan: &'p Plan,
     workers: HashMap<Key, &'p spec::Worker>,
     engine: Engine,
-    /// The clock.
+    /// The current virtual time.
     pub now: Time,
     queue: BTreeMap<(Time, u64), Event>,
     sequence: u64,
     keys: HashMap<Gen, Key>,
     faults: HashMap<String, Trouble>,
-    /// What happened since it was last taken.
+    /// The events recorded since the caller last took them.
     pub facts: Vec<FactLine>,
-    /// How the tree ended.
+    /// How the tree ended, or `None` while it runs.
     pub ended: Option<TreeEnd>,
 }
 
-/// A fault that is happening.
+/// A fault that still has occurrences left.
 struct Trouble {
     reason: Reason,
-    /// So many times more; `None`: always.
+    /// The number of remaining occurrences, or `None` for always.
     left: Option<u32>,
 }
 
 impl<'p> World<'p> {
-    /// A tree that has not been started.
+    /// Creates a simulation of a tree that has not been started yet.
     pub fn new(plan: &'p Plan) -> World<'p> {
         let mut workers = HashMap::new();
         collect(&plan.tree.root, &mut workers);
@@ -88,7 +89,7 @@ impl<'p> World<'p> {
         self.handle(Event::Request { id: ReqId(self.sequence), path: path.into(), verb });
     }
 
-    /// Lets a fault happen. `false`: it needs a running child, and this one is not running.
+    /// Injects a fault. Returns `false` if it requires a running service and the service is not running.
     pub fn fault(&mut self, fault: &Fault) -> bool {
         let row = self.engine.find(&fault.path).and_then(|path| self.engine.row(path));
         let running =
@@ -114,7 +115,8 @@ impl<'p> World<'p> {
         }
     }
 
-    /// Goes on until nothing happens any more by itself, or until `until`. `false`: it never rests.
+    /// Advances the clock until the tree has settled, or up to `until`. Returns `false` if the tree never
+    /// settles.
     pub fn rest(&mut self, until: Option<Time>) -> bool {
         let longest = self.now + HORIZON;
         for _ in 0..MAX_STEPS {
@@ -143,7 +145,7 @@ impl<'p> World<'p> {
         false
     }
 
-    /// Children that are where they want to be, and those that are not, with what they do.
+    /// Returns the number of services that are up or done, and the path and state of each of the others.
     pub fn children(&self) -> (usize, Vec<(String, State)>) {
         let workers = self.engine.rows().into_iter().filter(|row| row.key.is_some());
         let mut up = 0;
@@ -157,7 +159,8 @@ impl<'p> World<'p> {
         (up, others)
     }
 
-    /// Nothing is on its way: only a parking or a hold may end by itself.
+    /// Returns whether no service is starting, stopping or backing off. The only deadlines left are then
+    /// those of parked or held children.
     fn at_rest(&self) -> bool {
         let moves = |state| matches!(state, State::Starting | State::Backoff | State::Stopping);
         self.ended.is_some() || !self.engine.rows().iter().any(|row| row.key.is_some() && moves(row.state))
@@ -223,7 +226,8 @@ impl<'p> World<'p> {
         }
         let condition = if worker.ready.probe { READY } else { Duration::ZERO };
         let ready = EXECUTED + condition + worker.ready.settle;
-        // Without a condition the execution itself is what may hang.
+        // Without a probe or a settle time, the service is ready when it is executed. So it is the execution
+        // that hangs.
         if ready > EXECUTED {
             self.later(EXECUTED, Event::Started { generation });
         }
@@ -232,7 +236,7 @@ impl<'p> World<'p> {
         }
     }
 
-    /// Whether the fault of a child happens once more; it is one time less then.
+    /// Uses up one occurrence of the service's fault. Returns `false` if there is none.
     fn spend(&mut self, path: &str) -> bool {
         let Some(trouble) = self.faults.get_mut(path) else { return false };
         match &mut trouble.left {
