@@ -1,10 +1,15 @@
-//! Per subtree the first mode that is faithful.
+//! Auto mode: renders each subtree as native units where they preserve its behaviour, and as a supervised
+//! unit otherwise.
 //!
-//! A supervisor of which plain units would mean something else, in a way that matters ([`super::Deviation::is_heavy`]) and that
-//! nobody has agreed to, is hosted by `woodward run TREE --at PATH`: one unit in the place where its anchor would stand. To its parent it is a worker;
-//! order, propagation, restart type and the parent's account of restarts apply to it as to any other. A worker that
-//! plain units cannot say makes its supervisor supervised. As little as possible: what is native so far is rendered
-//! again with the stand-ins in it, until nothing deviates. If the root does, the whole tree is one supervised unit.
+//! A supervisor is supervised if its native units would have a major deviation
+//! ([`super::Deviation::is_heavy`]) that was not accepted. A single unit that runs
+//! `woodward run TREE --at PATH` then replaces its anchor. Its parent treats that unit like any worker: start
+//! order, group restarts, restart type and restart budget all apply. A worker that native units cannot
+//! express makes its supervisor supervised.
+//!
+//! To supervise as little as possible, the rest of the tree is rendered again with stand-in workers for the
+//! supervised subtrees, until no major deviation is left. If the root has one, the whole tree becomes one
+//! supervised unit.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +20,8 @@ use super::{
 };
 use crate::plan::{Plan, Probe, WorkerPlan, cut};
 
-/// What the supervisor above says about the unit of a subtree; all else about its process is woodward's.
+/// The `[Service]` keys that the parent supervisor sets on a supervised subtree's unit. All others are
+/// replaced.
 const FROM_ABOVE: &[&str] = &[
     "ExecCondition",
     "Restart",
@@ -27,7 +33,7 @@ const FROM_ABOVE: &[&str] = &[
     "Slice",
 ];
 
-/// The units of a tree.
+/// Renders a tree in auto mode.
 pub fn render(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
     choose(plan, options, &|plan, options| {
         let rendering = native::render(plan, options)?;
@@ -35,7 +41,8 @@ pub fn render(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
     })
 }
 
-/// The units of a tree of which it is known what is supervised, by path, and why: as it was once chosen.
+/// Renders a tree with the choices of an earlier rendering. `reasons` maps the path of each supervised
+/// subtree to its reason.
 pub fn as_chosen(
     plan: &Plan,
     options: &Options,
@@ -48,7 +55,7 @@ pub fn as_chosen(
     Ok(finish(plan, &shown, reasons, native::render(&shown, options)?, options))
 }
 
-/// Supervised subtrees, and why.
+/// Maps the path of each supervised subtree to the reason why it is supervised.
 type Reasons = BTreeMap<String, String>;
 
 fn choose(
@@ -95,8 +102,8 @@ fn with_stand_ins(plan: &Plan, reasons: &Reasons, options: &Options) -> Plan {
     cut::stand_in(plan, &mut |path| reasons.contains_key(path).then(|| stand_in(plan, path, options)))
 }
 
-/// The supervisors that native units would not be true to, each with its reason; those of them that are not below
-/// another one.
+/// Returns the supervisors whose native units have a major deviation that was not accepted, each with the
+/// reason.
 fn unfaithful(shown: &Plan, rendering: &Rendering, options: &Options) -> Reasons {
     let mut all: BTreeMap<String, Vec<&Deviates>> = BTreeMap::new();
     for deviates in rendering.unaccepted(options).filter(|deviates| deviates.deviation.is_heavy()) {
@@ -105,7 +112,7 @@ fn unfaithful(shown: &Plan, rendering: &Rendering, options: &Options) -> Reasons
     all.into_iter().map(|(host, all)| (host, reason(&all))).collect()
 }
 
-/// The first in full, the others by name.
+/// Formats a reason: the first deviation in full, and the others by name.
 fn reason(all: &[&Deviates]) -> String {
     let Some(first) = all.first() else { return String::new() };
     let mut others: Vec<&str> = all.iter().map(|d| d.deviation.name()).collect();
@@ -116,7 +123,7 @@ fn reason(all: &[&Deviates]) -> String {
     format!("{}: {}: {}{also}", first.path, first.deviation, first.text)
 }
 
-/// The supervisor that has to be supervised for what is at a path: itself, or the one above a worker.
+/// Returns the supervisor to supervise on behalf of `path`: the path itself, or a worker's parent.
 fn host_of(shown: &Plan, path: &str) -> String {
     let is_supervisor = shown.supervisors.iter().any(|supervisor| supervisor.path == path);
     match path.rsplit_once('/') {
@@ -125,7 +132,8 @@ fn host_of(shown: &Plan, path: &str) -> String {
     }
 }
 
-/// The end of an essential worker is the end of the whole tree, which a subtree alone cannot say.
+/// Returns whether the subtree contains an essential worker. Its exit stops the whole tree, which a
+/// supervised subtree cannot do.
 fn has_essential(plan: &Plan, path: &str) -> bool {
     fn below(supervisor: &Supervisor) -> bool {
         let children = match &supervisor.children {
@@ -140,7 +148,7 @@ fn has_essential(plan: &Plan, path: &str) -> bool {
     cut::at(plan, path).is_ok_and(|cut| below(&cut.tree.root))
 }
 
-/// The worker that a supervised subtree is to its parent.
+/// Builds the worker that represents a supervised subtree to its parent.
 fn stand_in(plan: &Plan, path: &str, options: &Options) -> (Worker, WorkerPlan) {
     let description = plan.supervisors.iter().find(|s| s.path == path).and_then(|s| s.description.clone());
     let text = |path: &std::path::Path| path.display().to_string();
@@ -157,7 +165,7 @@ fn stand_in(plan: &Plan, path: &str, options: &Options) -> (Worker, WorkerPlan) 
     (worker, plan)
 }
 
-/// Gives the units of supervised subtrees their process, and says what was chosen.
+/// Turns the stand-in units into `woodward run` units, and records the mode chosen for each subtree.
 fn finish(
     plan: &Plan,
     shown: &Plan,
@@ -179,8 +187,8 @@ fn finish(
         path: path.to_owned(),
         mode: Mode::Native,
         reason: match accepted(path, &rendering) {
-            names if names.is_empty() => "plain units behave the same".to_owned(),
-            names => format!("plain units behave the same except for {names}"),
+            names if names.is_empty() => "plain systemd units behave like the tree".to_owned(),
+            names => format!("plain systemd units behave like the tree, apart from these deviations: {names}"),
         },
     };
     let mut choices: Vec<Choice> =
@@ -195,7 +203,7 @@ fn finish(
     Rendering { choices, ..rendering }
 }
 
-/// Names of the deviations of a supervisor and of its workers.
+/// Lists the names of the deviations of a supervisor and its direct children.
 fn accepted(path: &str, rendering: &Rendering) -> String {
     let of_it = |at: &str| at == path || at.rsplit_once('/').is_some_and(|(above, _)| above == path);
     let mut names: Vec<&str> =
@@ -206,7 +214,7 @@ fn accepted(path: &str, rendering: &Rendering) -> String {
 }
 
 fn say(unit: &mut Unit, reason: &str) {
-    unit.set(Section::Woodward, "Mode", Mode::Supervised.name(), "", "what `auto` chose");
+    unit.set(Section::Woodward, "Mode", Mode::Supervised.name(), "", "the mode that `--mode auto` chose for this subtree");
     unit.set(
         Section::Woodward,
         "Reason",
@@ -216,7 +224,7 @@ fn say(unit: &mut Unit, reason: &str) {
     );
 }
 
-/// The restart type of the supervisor at a path below the root.
+/// Returns the restart type of the supervisor at `path`, which is below the root.
 fn restart_of(plan: &Plan, path: &str) -> Restart {
     let mut at = &plan.tree.root;
     let mut restart = Restart::Permanent;
@@ -272,8 +280,11 @@ mod tests {
         Options { accepted: Vec::new(), ..crate::units::tests::options() }
     }
 
-    /// A renderer that makes a unit per worker and supervisor, and deviates at these paths, as long as they are there:
-    /// a path with `!` cannot be rendered at all, one with `*` deviates as whatever it is.
+    /// Returns a fake renderer that makes one unit per worker and supervisor, and reports a deviation at each
+    /// of these paths.
+    ///
+    /// A path that ends in `!` cannot be rendered at all. A path that ends in `*` deviates even as a
+    /// stand-in.
     fn deviating<'a>(at: &'a [&'a str]) -> impl Fn(&Plan, &Options) -> Result<Rendering, Error> + 'a {
         move |plan, options| {
             let supervisors: Vec<&str> = plan.supervisors.iter().map(|s| s.path.as_str()).collect();
@@ -304,7 +315,7 @@ mod tests {
         }
     }
 
-    /// What is supervised, and what has a unit.
+    /// Checks which paths are supervised and which have a unit, given deviations at `at`.
     fn check(at: &[&str], supervised: &[&str], units: &[&str]) {
         let rendering = choose(&plan(false), &options(), &deviating(at)).unwrap();
         let chosen: Vec<&str> = rendering

@@ -1,4 +1,5 @@
-//! What plain units cannot say: the named deviations. Each is listed in `docs/reference/unit-deviations.md` and has a test that shows it.
+//! The named deviations: behaviour of a tree that plain units cannot reproduce. Each is listed in
+//! `docs/reference/unit-deviations.md` and has a test that shows it.
 
 use std::fmt::{self, Display};
 
@@ -7,75 +8,76 @@ use super::release::Release;
 /// A difference between a tree and its native units.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Deviation {
-    /// A stop by hand follows `PartOf=` too.
+    /// A manual stop also propagates through `PartOf=`.
     StopTakesAlong,
-    /// systemd keeps no word of a person: what was stopped starts with its supervisor.
+    /// systemd does not remember a manual stop, so the child starts again with its supervisor.
     StopDoesNotLast,
-    /// A start follows `Wants=`, whether what is started runs or not.
+    /// A start follows `Wants=` even if the started unit is already running.
     StartReachesBelow,
-    /// What is parked is not remembered longer than its supervisor runs.
+    /// A child stays parked only as long as its supervisor runs.
     ParkingDoesNotLast,
-    /// systemd restarts with the group before anybody has counted.
+    /// systemd restarts the restart group before the crash has been counted.
     ParkingRestartsTheGroup,
-    /// A parked child is one that was not started, which ends nothing.
+    /// Parking a child only refuses its start, which does not trigger `auto_shutdown`.
     ParkingIsNoEnd,
-    /// systemd stops each unit in its own time.
+    /// systemd has a stop timeout for each unit, but none for a whole subtree.
     NoDeadline,
-    /// systemd knows one machine.
+    /// systemd manages only one host.
     NoFailover,
-    /// A tree of units has no process that could end with a status.
+    /// A tree of units has no process that could return an exit status.
     NoExitStatus,
-    /// The meter's marks have no unit that waits for an instance.
+    /// Template instances restart without backoff.
     DelayIsFixed,
-    /// systemd measures each command of a start and of a stop by itself, woodward all of them together.
+    /// systemd times each command of a start or stop separately, whereas woodward times their total.
     TimePerCommand,
-    /// A service that may say `WATCHDOG=1` may say `READY=1` too.
+    /// A service that is allowed to send `WATCHDOG=1` can also send `READY=1`.
     ReadyByItsOwnWord,
     /// `ExecStop=` is not executed for a service that hangs.
     NoStopCommandWhenSick,
-    /// A unit has no woodward to inherit standard input and output from.
+    /// A unit has no woodward process from which to inherit standard input and output.
     Inherit,
     /// systemd appends to files and never rotates them.
     LogRotation,
-    /// systemd makes a log file as root's, readable for all, and writes lines as they come.
+    /// systemd creates a log file owned by root and readable by all, and writes lines without a prefix.
     LogFile,
-    /// journald's limit of lines grows with the room on its disk, and there is none for files.
+    /// journald scales its rate limit with the free disk space, and files have no rate limit.
     LogRate,
-    /// What comes from an environment file can be read in the unit and over D-Bus.
+    /// Values from an environment file can be read in the unit and over D-Bus.
     SecretInUnit,
     /// systemd does not number starts.
     NoGeneration,
-    /// The manager of a user cannot change the user, raise priorities or give capabilities.
+    /// A user manager cannot change the user, raise priorities or grant capabilities.
     UserManager,
-    /// systemd hands over sockets of several units in any order.
+    /// systemd passes the sockets of several socket units in no particular order.
     SocketOrder,
-    /// A socket unit starts its service whoever has stopped it.
+    /// A socket unit starts its service even after a manual stop.
     SocketStarts,
-    /// systemd lets files win over `Environment=`.
+    /// In systemd, environment files override `Environment=`.
     FileWins,
-    /// systemd gives each service variables of its own, whatever `pass_environment` says.
+    /// systemd sets some variables for each service, regardless of `pass_environment`.
     OwnVariables,
-    /// The name of an instance is one text, and there are no other arguments.
+    /// An instance name is a single string, so an instance has only one argument.
     OneArgument,
-    /// With `KillMode=control-group` systemd asks what a dead main process has left behind, and waits for it.
+    /// With `KillMode=control-group`, systemd sends the stop signal to the processes left by a dead main
+    /// process, and waits for them.
     LeftoversAsked,
-    /// A one-shot of systemd stays active with what its command has left behind.
+    /// In systemd, the background processes of a finished one-shot keep running.
     BackgroundLives,
 }
 
-/// A deviation at a place of the tree.
+/// An occurrence of a deviation at one child of the tree.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Deviates {
-    /// Its kind.
+    /// The kind of deviation.
     pub deviation: Deviation,
-    /// Path of the child.
+    /// The path of the affected child.
     pub path: String,
-    /// What it means there.
+    /// The effect on this child.
     pub text: String,
 }
 
 impl Deviation {
-    /// All of them.
+    /// All deviations.
     pub const ALL: &[Deviation] = &[
         Deviation::StopTakesAlong,
         Deviation::StopDoesNotLast,
@@ -106,7 +108,7 @@ impl Deviation {
         Deviation::BackgroundLives,
     ];
 
-    /// The word for it on the command line and in reports.
+    /// Returns the name used on the command line and in reports.
     pub fn name(self) -> &'static str {
         match self {
             Deviation::StopTakesAlong => "stop-takes-along",
@@ -139,12 +141,12 @@ impl Deviation {
         }
     }
 
-    /// The one of this name.
+    /// Returns the deviation with this name.
     pub fn named(name: &str) -> Option<Deviation> {
         Deviation::ALL.iter().copied().find(|deviation| deviation.name() == name)
     }
 
-    /// What it is, in one sentence.
+    /// Returns a one-sentence description.
     pub fn means(self) -> &'static str {
         match self {
             Deviation::StopTakesAlong => {
@@ -207,7 +209,7 @@ impl Deviation {
         }
     }
 
-    /// Whether it changes only what a person does by hand: what the tree does by itself is as it is written.
+    /// Returns whether the deviation affects only manual operations, and not what the tree does on its own.
     pub fn by_hand(self) -> bool {
         matches!(
             self,
@@ -218,8 +220,8 @@ impl Deviation {
         )
     }
 
-    /// Whether `auto` minds it: the tree would lose something that its file asks for. What is left, by hand or not, is a
-    /// detail that hurts nobody.
+    /// Returns whether this is a major deviation, which loses something that the tree file asks for. `auto`
+    /// avoids major deviations and only reports the others.
     pub fn is_heavy(self) -> bool {
         matches!(
             self,
@@ -236,7 +238,7 @@ impl Deviation {
         )
     }
 
-    /// The first release without it, if there is one.
+    /// Returns the first systemd release that does not have this deviation, if any.
     pub fn until(self) -> Option<Release> {
         None
     }

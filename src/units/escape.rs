@@ -1,30 +1,30 @@
-//! How text is written so that systemd reads it back as it was: `systemd.syntax(7)`, `systemd.service(5)`, and
-//! `systemd-escape(1)` for names.
+//! Escapes text so that systemd reads it back unchanged. See `systemd.syntax(7)`, `systemd.service(5)` and
+//! `systemd-escape(1)`.
 //!
-//! | value | written by |
+//! | kind of value | function |
 //! |---|---|
-//! | one text up to the end of the line (`Description=`, a path) | [`text`], [`specifiers`] |
-//! | words with blanks between them (`Environment=`, `ReadOnlyPaths=`) | [`word`] |
+//! | text up to the end of the line (`Description=`, a path) | [`text`], [`specifiers`] |
+//! | space-separated words (`Environment=`, `ReadOnlyPaths=`) | [`word`] |
 //! | a command line | [`command`] |
-//! | an address (`Documentation=`) | [`address`] |
-//! | directories with colons between them (`ExecSearchPath=`) | [`colons`] |
-//! | a piece of a script of `sh -c` | [`shell`] |
+//! | a URL (`Documentation=`) | [`address`] |
+//! | colon-separated directories (`ExecSearchPath=`) | [`colons`] |
+//! | a word in an `sh -c` script | [`shell`] |
 //!
-//! What cannot be written in any way (a NUL, a path with a newline, a line over 1 MiB) comes out as it is; it is refused
-//! once for all lines, in [`super::refuse`].
+//! Text that cannot be escaped (a NUL, a path with a newline, a line over 1 MiB) is passed through.
+//! [`super::refuse`] later checks all lines and rejects it.
 
 use std::fmt::Write as _;
 use std::time::Duration;
 
 use crate::diagnostic::encoding;
 
-/// A value that takes specifiers: `%` is `%%`.
+/// Escapes `%` as `%%`, for a value in which systemd expands specifiers.
 pub fn specifiers(text: &str) -> String {
     text.replace('%', "%%")
 }
 
-/// Free text for people up to the end of the line: what would end the line becomes a blank. A backslash at the very end
-/// would go on in the next line, so a blank follows it, which systemd takes off again.
+/// Escapes free text for a single line, replacing control characters with spaces. A trailing backslash would
+/// continue the line, so it gets a trailing space, which systemd strips.
 pub fn text(text: &str) -> String {
     let line: String =
         text.chars().map(|c| if c.is_control() || is_noncharacter(c) { ' ' } else { c }).collect();
@@ -33,7 +33,8 @@ pub fn text(text: &str) -> String {
     if backslashes % 2 == 1 { line + " " } else { line }
 }
 
-/// One word of a value that is split at blanks, in quotes if it needs them. Specifiers are escaped, `$` is not.
+/// Escapes one word of a space-separated value, quoting it if necessary. Specifiers are escaped, but `$` is
+/// not.
 pub fn word(text: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "_-./:=@,+%^~$#&*?!<>{}()[]|".contains(c);
     if !text.is_empty() && text.chars().all(plain) {
@@ -45,7 +46,7 @@ pub fn word(text: &str) -> String {
             '"' | '\\' => out.extend(['\\', c]),
             '\n' => out.push_str("\\n"),
             '\t' => out.push_str("\\t"),
-            // No escape gives it, and systemd refuses it.
+            // NUL has no escape sequence. Keep it, so that the line is rejected later.
             '\0' => out.push(c),
             c if c.is_control() || is_noncharacter(c) => {
                 let mut bytes = [0; 4];
@@ -60,20 +61,20 @@ pub fn word(text: &str) -> String {
     out
 }
 
-/// Words with blanks between them.
+/// Escapes words and joins them with spaces.
 pub fn words<'t>(words: impl IntoIterator<Item = &'t str>) -> String {
     words.into_iter().map(word).collect::<Vec<_>>().join(" ")
 }
 
-/// A command line for `Exec…=`, taken literally: no variable is replaced in it. `prefix` is systemd's, such as `-` or
-/// `+`; empty: none. The first word must be one that [`is_program`].
+/// Formats a command line for `Exec…=` in which systemd expands no variables. `prefix` is a systemd prefix
+/// such as `-` or `+`, or empty. The first word must satisfy [`is_program`].
 pub fn command(prefix: &str, command: &[impl AsRef<str>]) -> String {
     let literal = if command.iter().any(|argument| argument.as_ref().contains('$')) { ":" } else { "" };
     format!("{prefix}{literal}{}", words(command.iter().map(AsRef::as_ref)))
 }
 
-/// Whether systemd takes this as the first word of a command: an absolute path or the name of a file, without what
-/// would be one of its prefixes, quotes, backslashes and control characters.
+/// Returns whether systemd accepts `text` as the program of a command. It must be an absolute path or a file
+/// name, without a prefix character, quotes, backslashes or control characters.
 pub fn is_program(text: &str) -> bool {
     let safe = !text.chars().any(|c| c.is_control() || is_noncharacter(c) || "\"'\\".contains(c));
     let name = !text.contains('/')
@@ -82,25 +83,26 @@ pub fn is_program(text: &str) -> bool {
     safe && (name || (text.starts_with('/') && !text.ends_with('/'))) && text.len() < 4096
 }
 
-/// Whether systemd takes this as a variable of the environment: it drops others with a warning.
+/// Returns whether systemd accepts this environment variable. It drops invalid ones with a warning.
 pub fn is_variable(name: &str, value: &str) -> bool {
     let fits = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let named = !name.is_empty() && name.chars().all(fits) && !name.starts_with(|c: char| c.is_ascii_digit());
     named && !value.chars().any(is_noncharacter) && !encoding::has_raw_bytes(value)
 }
 
-/// Absolute directories with colons between them; others cannot stand there and are left out.
+/// Escapes a colon-separated search path. Relative directories are not allowed there and are left out.
 pub fn colons(path: &str) -> String {
     let directories = path.split(':').filter(|directory| directory.starts_with('/'));
     directories.map(|directory| specifiers(&directory.replace('\\', "\\\\"))).collect::<Vec<_>>().join(":")
 }
 
-/// The name of one directory of `RuntimeDirectory=`, where a colon would begin the name of a link to it.
+/// Escapes a directory name for `RuntimeDirectory=`, where a colon would introduce the name of a symbolic
+/// link.
 pub fn directory(name: &str) -> String {
     specifiers(&name.replace('\\', "\\\\").replace(':', "\\:"))
 }
 
-/// The address of a file, for `Documentation=`.
+/// Returns the `file:` URL of a path, for `Documentation=`.
 pub fn address(path: &str) -> String {
     let mut out = String::from("file:");
     for byte in path.bytes() {
@@ -113,7 +115,7 @@ pub fn address(path: &str) -> String {
     out
 }
 
-/// One word of a script for `sh`.
+/// Quotes one word of an `sh` script.
 pub fn shell(text: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "_-./:,+%@^".contains(c);
     if !text.is_empty() && text.chars().all(plain) {
@@ -123,7 +125,7 @@ pub fn shell(text: &str) -> String {
     for c in text.chars() {
         match (c, encoding::raw_byte(c)) {
             ('\'', _) => out.push_str("'\\''"),
-            // A unit is UTF-8; the shell makes the byte.
+            // A unit file must be UTF-8, so let the shell produce the raw byte.
             (_, Some(byte)) => {
                 write!(out, "'\"$(printf '\\{byte:03o}')\"'").expect("a string takes everything")
             }
@@ -133,13 +135,12 @@ pub fn shell(text: &str) -> String {
     out + "'"
 }
 
-/// A command as a piece of a script for `sh`.
+/// Quotes a command for an `sh` script.
 pub fn shell_words(command: &[impl AsRef<str>]) -> String {
     command.iter().map(|argument| shell(argument.as_ref())).collect::<Vec<_>>().join(" ")
 }
 
-/// A span of time that has to pass before something happens. Nothing at all would mean "never" to systemd, so it is a
-/// microsecond at least.
+/// Formats a timeout. Zero would mean "never" to systemd, so the minimum is one microsecond.
 pub fn time(time: Duration) -> String {
     let micros = time.as_micros().max(1);
     match (micros % 1_000_000, micros % 1000) {
@@ -149,7 +150,7 @@ pub fn time(time: Duration) -> String {
     }
 }
 
-/// Characters that Unicode will never give a meaning; to systemd a line with one of them is no UTF-8.
+/// Returns whether `c` is a Unicode noncharacter. systemd treats a line that contains one as invalid UTF-8.
 pub(super) fn is_noncharacter(c: char) -> bool {
     let number = u32::from(c);
     (0xfdd0..=0xfdef).contains(&number) || number & 0xfffe == 0xfffe

@@ -1,53 +1,54 @@
-//! Which line of a unit comes from which key of the tree, and by which rule.
+//! Finds the tree key and the rule behind each line of a unit.
 //!
-//! A file is compared with what the tree says now, line by line. A line that the tree does not say is of a person, if
-//! the file was changed since it was generated; else the tree, or how it was asked for, is another now. What stands in a
-//! drop-in is always a person's.
+//! The file is compared line by line with what the tree generates now. A line that the tree does not generate
+//! is a manual edit if the file has changed since it was generated. Otherwise the tree or the rendering
+//! options have changed. Lines in drop-ins are always manual.
 
 use super::model::{Line, Section, Unit, Why};
 use super::read::{Assignment, Loaded};
 
-/// A line of a unit as systemd reads it.
+/// A line of a unit, with its origin.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Explained {
-    /// `Service`.
+    /// The section name, such as `Service`.
     pub section: String,
-    /// systemd's word.
+    /// The systemd key.
     pub key: String,
-    /// What it says.
+    /// The assigned value.
     pub value: String,
-    /// The unit's file or a drop-in of it.
+    /// The unit file or drop-in that contains the line.
     pub file: String,
-    /// Its line in that file, from 1; 0: it is not there.
+    /// The line number in that file, from 1, or 0 if the line is missing.
     pub line: u32,
-    /// Where it comes from.
+    /// The origin of the line.
     pub origin: Origin,
 }
 
-/// Where a line comes from.
+/// The origin of a line.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Origin {
-    /// From the tree.
+    /// The tree generates the line.
     Tree(Why),
-    /// It marks the file as generated.
+    /// The line marks the file as generated.
     Mark,
-    /// From a drop-in, which is a person's.
+    /// The line is in a drop-in, which woodward never generates.
     DropIn,
-    /// A person has written it into the file.
+    /// The line was edited manually.
     Hand,
-    /// The tree said so when the file was generated, and does not any more.
+    /// The line was generated earlier, but the tree no longer generates it.
     Former,
-    /// The tree says so, and the file does not.
+    /// The tree generates the line, but the file does not contain it.
     Missing(Why),
 }
 
-/// Keys that the writer of files adds.
+/// The `[X-Woodward]` keys that are added when a file is written.
 const MARKS: &[&str] = &["Tree", "Path", "Hash"];
 
-/// Keys of a supervisor. In `[Unit]` of a child they are those of the one above it.
+/// The tree keys of a supervisor. In a child's `[Unit]` section, they refer to the child's parent.
 const OF_SUPERVISORS: &[&str] = &["auto_shutdown", "exhausted", "intensity", "order", "period", "strategy"];
 
-/// Explains a unit. `rendered`: what the tree says now; `whole`: nobody has changed the file since it was generated.
+/// Explains each line of a unit. `rendered` is what the tree generates now. `whole` is true if the file has
+/// not been edited since it was generated.
 pub fn explain(loaded: &Loaded, rendered: Option<&Unit>, whole: bool) -> Vec<Explained> {
     let mut left: Vec<_> = rendered.into_iter().flat_map(|unit| &unit.lines).collect();
     let fragment = loaded.files.first().cloned().unwrap_or_default();
@@ -79,7 +80,8 @@ pub fn explain(loaded: &Loaded, rendered: Option<&Unit>, whole: bool) -> Vec<Exp
     found
 }
 
-/// Whose key it is: a child stands where it stands by what is said of the supervisor above.
+/// Returns the reason for a line. A supervisor's key in a child's `[Unit]` section is attributed to the
+/// parent.
 fn why(unit: Option<&Unit>, line: &Line) -> Why {
     let mut why = line.why.clone();
     let Some((above, id)) = line.why.path.rsplit_once('/') else { return why };
@@ -115,7 +117,7 @@ mod tests {
         unit
     }
 
-    /// The first word of each origin, of a file with a drop-in.
+    /// Checks the origin of each line of a unit file and its drop-in.
     fn check(text: &str, drop_in: &str, whole: bool, expected: &[&str]) {
         let mut search_path = SearchPath::default();
         let at = search_path.directory("/etc");

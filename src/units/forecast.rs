@@ -1,14 +1,17 @@
-//! What other unit files would do to what runs: a small model of how systemd carries stops and restarts on.
+//! Predicts the effect of new unit files on the running units, with a small model of how systemd propagates
+//! stops and restarts.
 //!
-//! | a unit is | those that name it with | and are up |
+//! | when a unit is | active units that name it in | are |
 //! |---|---|---|
-//! | restarted | `PartOf=`, `Requires=`, `Requisite=`, `BindsTo=` | are restarted in the same transaction |
-//! | stopped | these, and `StopPropagatedFrom=` | are stopped in the same transaction |
-//! | started | `After=` | wait for it, if they are being started |
+//! | restarted | `PartOf=`, `Requires=`, `Requisite=`, `BindsTo=` | restarted in the same transaction |
+//! | stopped | these, or `StopPropagatedFrom=` | stopped in the same transaction |
+//! | started | `After=` | delayed until it is up, if they are also starting |
 //!
-//! Not through a unit that is down. `After=` orders the jobs of a transaction: who starts later stops earlier. Which
-//! keys take a restart at all is a table, [`takes_restart`]: a daemon-reload is enough for all of `[Unit]`, and of
-//! `[Service]` for what systemd looks at only when something ends, or writes into the control group at once.
+//! Nothing propagates through an inactive unit. `After=` orders the jobs of a transaction, and stops run in
+//! reverse order.
+//!
+//! [`takes_restart`] tells which keys need a restart. A `daemon-reload` is enough for all of `[Unit]`, and
+//! for the `[Service]` keys that systemd reads only when needed or applies to the cgroup at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,8 +19,8 @@ use std::sync::Arc;
 use super::read::{Entry, Loaded, SearchPath};
 use super::readiness::RELIES_ON;
 
-/// Keys of `[Service]` that hold without a restart: looked at when the service ends, is stopped or is asked to reload, or
-/// when it starts the next time; and what systemd writes into the control group when it reads the unit again.
+/// The `[Service]` keys that take effect without a restart. systemd reads them at the next exit, stop, reload
+/// or start, or applies them to the cgroup on `daemon-reload`.
 const WITHOUT_RESTART: &[&str] = &[
     "CPUQuota",
     "CPUWeight",
@@ -53,70 +56,70 @@ const WITHOUT_RESTART: &[&str] = &[
     "TimeoutStopSec",
 ];
 
-/// Which dependencies carry a restart on, and a stop.
+/// The dependencies that propagate a restart, and those that propagate a stop.
 const RESTART: &[&str] = &["PartOf", "Requires", "Requisite", "BindsTo"];
 const STOP: &[&str] = &["PartOf", "Requires", "Requisite", "BindsTo", "StopPropagatedFrom"];
 
-/// Unit files as they refer to each other.
+/// A set of unit files and the dependencies between them.
 #[derive(Debug)]
 pub struct Model {
     units: BTreeMap<String, Loaded>,
 }
 
-/// What happens to a unit, and why.
+/// The predicted effect on one unit, and its cause.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fate {
-    /// Its name.
+    /// The name of the unit.
     pub unit: String,
-    /// What happens.
+    /// The effect on the unit.
     pub what: What,
-    /// Because of this.
+    /// The cause of the effect.
     pub because: Because,
 }
 
-/// What happens to a unit.
+/// The effect of an apply on a unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum What {
-    /// It is stopped, and its file goes.
+    /// The unit is stopped and its file is removed.
     Stop,
-    /// It is stopped and started.
+    /// The unit is restarted.
     Restart,
-    /// It is started.
+    /// The unit is started.
     Start,
-    /// Its file changes; what runs goes on.
+    /// The unit's file changes, but any running process is left alone.
     Reread,
 }
 
-/// Why something happens to a unit.
+/// The cause of an effect on a unit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Because {
-    /// These keys of its file differ. None: it was marked for that, and nobody has done it.
+    /// These keys changed. An empty list means that a restart from an earlier apply is still pending.
     Keys(Vec<String>),
-    /// It follows this unit, by this key.
+    /// A dependency propagates the effect from another unit.
     Follows {
-        /// The other one.
+        /// The other unit.
         unit: String,
-        /// `PartOf`.
+        /// The dependency, such as `PartOf`.
         key: &'static str,
     },
-    /// There was no such file.
+    /// The unit's file is new.
     New,
-    /// There is no such file any more.
+    /// The unit's file was removed.
     Gone,
-    /// It was down, and somebody wants it up.
+    /// The unit is inactive and the operator asked to start it.
     Wanted,
 }
 
-/// What other files would do.
+/// The predicted effect of replacing a set of unit files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Forecast {
-    /// All units to which something happens: those that stop in the order in which they stop, then those that restart
-    /// and start in the order in which they start, then those that go on.
+    /// All affected units: first the stops in stop order, then the restarts and starts in start order, then
+    /// the units that are only reread.
     pub fates: Vec<Fate>,
 }
 
 impl Model {
-    /// Of files: name, text. `instances`: names of units made from templates among them.
+    /// Builds a model from `(name, text)` pairs. `instances` names the instances of any templates among them.
     pub fn of<'t>(
         files: impl IntoIterator<Item = (&'t str, &'t str)>,
         instances: &BTreeSet<String>,
@@ -133,12 +136,13 @@ impl Model {
         Model { units }
     }
 
-    /// Names of all units.
+    /// Returns the names of all units.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.units.keys().map(String::as_str)
     }
 
-    /// Whom a restart of these restarts, themselves included, each with whom it follows.
+    /// Returns the units that restart when `first` restart, including `first`. Each of the others comes with
+    /// the dependency that it follows.
     pub fn restarted(
         &self,
         first: &BTreeSet<String>,
@@ -147,7 +151,8 @@ impl Model {
         self.carried(first, up, RESTART)
     }
 
-    /// Whom a stop of these stops, themselves included, each with whom it follows.
+    /// Returns the units that stop when `first` stop, including `first`. Each of the others comes with the
+    /// dependency that it follows.
     pub fn stopped(
         &self,
         first: &BTreeSet<String>,
@@ -185,8 +190,8 @@ impl Model {
         found
     }
 
-    /// These in the order in which one transaction starts them; the reverse is that of their stops. Those between which
-    /// there is no order stand by name.
+    /// Sorts units into the order in which one transaction starts them. They stop in reverse order. Ties are
+    /// sorted by name.
     pub fn order(&self, names: impl IntoIterator<Item = String>) -> Vec<String> {
         let mut left: BTreeSet<String> = names.into_iter().collect();
         let mut before: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
@@ -201,7 +206,7 @@ impl Model {
         let mut order = Vec::new();
         while !left.is_empty() {
             let waits = |name: &&String| before.get(*name).is_some_and(|early| !early.is_disjoint(&left));
-            // A cycle, which systemd would break somewhere: by name.
+            // systemd would break a cycle at an arbitrary point. Break it by name.
             let next = left.iter().find(|name| !waits(name)).or(left.first()).cloned();
             let Some(next) = next else { break };
             left.remove(&next);
@@ -210,15 +215,15 @@ impl Model {
         order
     }
 
-    /// The units that a start of this one starts with it, if they are down: it wants or requires them.
+    /// Returns the units that starting this unit pulls in.
     pub fn pulls(&self, name: &str) -> Vec<String> {
         let Some(unit) = self.units.get(name) else { return Vec::new() };
         let keys = ["Wants", "Requires", "BindsTo", "Upholds"];
         keys.iter().flat_map(|key| unit.units(key)).map(|(other, ..)| other).collect()
     }
 
-    /// What systemd does by itself after this unit's process has died of a signal: who restarts, in start order. Nothing
-    /// if it is not restarted. Meters, which only count, are left out by the caller.
+    /// Returns the units that systemd restarts, in start order, after this unit's process is killed by a
+    /// signal. The result is empty if the unit itself is not restarted.
     pub fn crash(&self, name: &str, up: &BTreeSet<String>) -> Vec<String> {
         let restarts = self.units.get(name).is_some_and(|unit| {
             matches!(
@@ -238,7 +243,7 @@ impl Model {
     }
 }
 
-/// The keys in which two files differ, with their sections where that is not `[Service]`.
+/// Returns the `(section, key)` pairs whose values differ between two units.
 pub fn differing(old: &Loaded, new: &Loaded) -> Vec<(String, String)> {
     let values = |unit: &Loaded| -> BTreeMap<(String, String), Vec<String>> {
         let mut all: BTreeMap<(String, String), Vec<String>> = BTreeMap::new();
@@ -253,7 +258,7 @@ pub fn differing(old: &Loaded, new: &Loaded) -> Vec<(String, String)> {
     keys.into_iter().filter(|key| old.get(*key) != new.get(*key)).cloned().collect()
 }
 
-/// Whether a running unit has to be restarted for a key to hold.
+/// Returns whether a change of this key takes effect only after a restart.
 pub fn takes_restart(section: &str, key: &str) -> bool {
     match section {
         "Service" => !WITHOUT_RESTART.contains(&key),
@@ -262,8 +267,11 @@ pub fn takes_restart(section: &str, key: &str) -> bool {
     }
 }
 
-/// Whether a running unit has to be restarted for what these files say by a key. Of two keys a part decides: checks of
-/// health go on beside a service as they were started with it, and on whom it relies is read by these checks alone.
+/// Like [`takes_restart`], but compares only the relevant part of two keys:
+///
+/// * In `ExecStartPost=`, a change of the health check needs a restart, because the check keeps running with
+///   the arguments that it was started with.
+/// * In `Environment=`, the list of services relied on is ignored, because only the health check reads it.
 fn restarts(old: &Loaded, new: &Loaded, section: &str, key: &str) -> bool {
     let differs = |part: fn(&str) -> Option<&str>| {
         let of = |unit: &Loaded| -> Vec<String> {
@@ -281,13 +289,13 @@ fn restarts(old: &Loaded, new: &Loaded, section: &str, key: &str) -> bool {
     }
 }
 
-/// What happens if the files `old` become `new`. `up`: the units that are active now. `wanted`: units that shall be up
-/// afterwards although they are down.
+/// Predicts the effect of replacing the files `old` with `new`. `up` holds the active units, and `wanted` the
+/// inactive units that should be started.
 pub fn forecast(old: &Model, new: &Model, up: &BTreeSet<String>, wanted: &BTreeSet<String>) -> Forecast {
     foresee(old, new, up, &BTreeSet::new(), wanted)
 }
 
-/// The same; `marked`: units that were to restart before and have not.
+/// Like [`forecast`], but also restarts the `marked` units, whose restart is pending from an earlier apply.
 pub(crate) fn foresee(
     old: &Model,
     new: &Model,
@@ -296,7 +304,7 @@ pub(crate) fn foresee(
     wanted: &BTreeSet<String>,
 ) -> Forecast {
     let mut fates = Vec::new();
-    // A slice is there as long as somebody is in it, with or without a file.
+    // A slice exists as long as it contains a unit, with or without a file.
     let gone: BTreeSet<String> = up
         .iter()
         .filter(|name| !name.ends_with(".slice"))
@@ -347,8 +355,8 @@ pub(crate) fn foresee(
     Forecast { fates }
 }
 
-/// What is to be started: new units that one which is up wants, what is wanted, and what these pull in. One-shots that
-/// leave nothing behind (meters) come with the others and are no news.
+/// Returns the units to start: new units that an active unit wants, the `wanted` units, and everything that
+/// these pull in. One-shots that do not remain active are not listed unless they are in `wanted`.
 fn started(
     old: &Model,
     new: &Model,
@@ -391,12 +399,13 @@ impl Because {
 }
 
 impl Forecast {
-    /// Names of those to which this happens, in order.
+    /// Returns the names of the units with this effect, in order.
     pub fn of(&self, what: What) -> Vec<&str> {
         self.fates.iter().filter(|fate| fate.what == what).map(|fate| fate.unit.as_str()).collect()
     }
 
-    /// Those of the restarted ones that no other one of them restarts: to restart these is to restart all.
+    /// Returns the units that restart because of their own changes. systemd propagates their restarts to the
+    /// rest.
     pub fn roots(&self) -> Vec<&str> {
         let direct = |fate: &&Fate| fate.what == What::Restart && matches!(fate.because, Because::Keys(_));
         self.fates.iter().filter(direct).map(|fate| fate.unit.as_str()).collect()
@@ -413,7 +422,7 @@ mod tests {
         format!("[Unit]\n{}[Service]\n{}", body(unit), body(service))
     }
 
-    /// `name: unit lines | service lines`, one a line.
+    /// Builds a model from lines of the form `name: unit lines | service lines`.
     fn model(text: &str) -> Model {
         let files: Vec<(String, String)> = text
             .lines()
@@ -460,7 +469,7 @@ mod tests {
         assert_eq!(short(found.keys().map(String::as_str)), "a b c");
     }
 
-    /// From REST_FOR_ONE with something replaced: what stops, restarts, starts, is only read again.
+    /// Applies `change` to `REST_FOR_ONE` and checks which units stop, restart, start and are only reread.
     fn check(change: impl Fn(&str) -> String, up: &str, wanted: &str, expected: [&str; 4]) {
         let (old, new) = (model(REST_FOR_ONE), model(&change(REST_FOR_ONE)));
         let forecast = foresee(&old, &new, &set(up), &set(""), &set(wanted));

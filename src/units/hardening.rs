@@ -1,18 +1,22 @@
-//! What the unit of `woodward run` is forbidden: only what no service below it needs, as they say themselves, because a
-//! restriction of the unit holds for everything below.
+//! Hardens the unit that runs `woodward run`. A restriction on this unit applies to every service below it,
+//! so it is added only if all those services already have it.
 //!
-//! | line | written when every service below says |
+//! | line | written when every service sets |
 //! |---|---|
 //! | `NoNewPrivileges=` | `no_new_privileges` |
-//! | `CapabilityBoundingSet=` | `capabilities`; with woodward's own |
-//! | `ProtectSystem=full`, `ProtectHome=read-only` | `harden = "strict"`, with no `directories` there |
+//! | `CapabilityBoundingSet=` | `capabilities` (woodward's own are added) |
+//! | `ProtectSystem=full`, `ProtectHome=read-only` | `harden = "strict"`, and writes nothing there |
 //! | `ProtectKernel*=`, `ProtectClock=`, `ProtectHostname=`, `SystemCallArchitectures=`, `SystemCallFilter=` | `harden = "strict"` |
 //!
-//! Nothing is forbidden where woodward has more to do than its services: addresses, the gate and fence agents of a group,
-//! hooks of the tree.
+//! Nothing is restricted if woodward needs more than its services do: for the addresses, gate and fence
+//! agents of a failover group, or for the tree's own hooks.
 //!
-//! Never: `ProtectControlGroups=` (it makes groups), `PrivateDevices=` and `@mount` (it makes the sandboxes of its
-//! services), `ProtectProc=` (it looks at what is not its own), `PrivateTmp=` (services have their own, or share).
+//! These are never used:
+//!
+//! * `ProtectControlGroups=`, because woodward creates cgroups.
+//! * `PrivateDevices=` and a filter on `@mount`, because it builds its services' sandboxes.
+//! * `ProtectProc=`, because it inspects other users' processes.
+//! * `PrivateTmp=`, because each service chooses whether to share /tmp.
 
 use std::collections::BTreeSet;
 
@@ -22,8 +26,8 @@ use super::{Options, Scope, Section, Unit};
 use crate::plan::sandbox::CAPABILITIES;
 use crate::plan::{Address, Output, Plan, WorkerPlan};
 
-/// What the keeper and the stage before each service need: other users' files and processes, control groups and mounts,
-/// limits, addresses of sockets.
+/// The capabilities that the keeper and the sandbox setup need: for other users' files and processes,
+/// cgroups, mounts, limits and privileged ports.
 const OWN: &[&str] = &[
     "CAP_CHOWN",
     "CAP_DAC_OVERRIDE",
@@ -43,10 +47,10 @@ const OWN: &[&str] = &[
     "CAP_SYS_RESOURCE",
 ];
 
-/// Sets of system calls that neither woodward nor a service under `harden = "strict"` may use.
+/// The system call sets that neither woodward nor a service with `harden = "strict"` may use.
 const FORBIDDEN: &str = "~@clock @module @obsolete @raw-io @reboot @swap";
 
-/// Adds the lines.
+/// Adds the hardening lines to the unit.
 pub(super) fn lines(unit: &mut Unit, plan: &Plan, options: &Options) {
     let mut set = |key, value: &str, tree_key, rule| unit.set(Section::Service, key, value, tree_key, rule);
     let workers = &plan.workers;
@@ -61,7 +65,7 @@ pub(super) fn lines(unit: &mut Unit, plan: &Plan, options: &Options) {
     if strict {
         set("SystemCallArchitectures", "native", "harden", "every service in the subtree has this setting");
     }
-    // What follows takes privileges or mounts, which a manager of a user has not.
+    // The remaining settings need privileges or mounts, which a user manager does not have.
     if options.scope == Scope::User {
         return;
     }
@@ -84,10 +88,10 @@ pub(super) fn lines(unit: &mut Unit, plan: &Plan, options: &Options) {
         workers.iter().flat_map(written).any(|path| above.iter().any(|above| path.starts_with(above)))
     };
     if !writes(&["/usr", "/boot", "/efi", "/etc"]) {
-        set("ProtectSystem", "full", "harden", "no service in the subtree has `directories` there");
+        set("ProtectSystem", "full", "harden", "no service in the subtree writes to /usr, /boot, /efi or /etc");
     }
     if !writes(&["/home", "/root", "/run/user"]) {
-        set("ProtectHome", "read-only", "harden", "no service in the subtree has `directories` there");
+        set("ProtectHome", "read-only", "harden", "no service in the subtree writes to /home, /root or /run/user");
     }
     for key in [
         "ProtectKernelTunables",
@@ -102,12 +106,13 @@ pub(super) fn lines(unit: &mut Unit, plan: &Plan, options: &Options) {
         "SystemCallFilter",
         FORBIDDEN,
         "harden",
-        "neither woodward nor any service in the subtree needs this",
+        "neither woodward nor any service in the subtree needs these system calls",
     );
     set("SystemCallErrorNumber", "EPERM", "harden", "every service in the subtree has this setting");
 }
 
-/// What is written for a service: in its own directories by itself, its log file and its sockets by woodward.
+/// Returns the paths written for a service: its own directories, and the log file and Unix sockets that
+/// woodward creates for it.
 fn written(worker: &WorkerPlan) -> impl Iterator<Item = &Path> {
     let directories = worker.sandbox.strict.iter().flatten().map(|directory| &**directory);
     let log = match &worker.output {
@@ -126,7 +131,8 @@ mod tests {
     use super::*;
     use crate::tree;
 
-    /// Whether the unit of a strict service with these lines may write below /home, and whether anything is forbidden.
+    /// Renders a strict service with these keys. Checks whether /home stays writable (`home`) and whether the
+    /// unit has no restrictions at all (`free`).
     fn check(top: &str, keys: &str, home: bool, free: bool) {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("t.toml");

@@ -1,8 +1,8 @@
-//! Files of units in a directory: how ours are marked, and what must be done so that they are those of a rendering.
+//! Ownership of unit files in a directory, and the steps that update them to match a rendering.
 //!
-//! A file of ours names its tree and holds a hash of its own text, so that one that a person has changed is told from
-//! one that only got old. The manifest beside the files lists them by tree: what a tree no longer has is found there.
-//! Drop-ins (`NAME.d/`) are a person's and no business of ours.
+//! A generated file names its tree and contains a hash of its own text, which distinguishes a manually edited
+//! file from an outdated one. The manifest next to the files lists them by tree, so that files that a tree no
+//! longer generates can be found. Drop-ins (`NAME.d/`) belong to the operator and are never touched.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -12,113 +12,115 @@ use serde::{Deserialize, Serialize};
 use super::{Mode, Options, Rendering, Scope, Section, Unit, escape};
 use crate::plan::Plan;
 
-/// The name of the manifest in the directory of the units.
+/// The file name of the manifest in a unit directory.
 pub const FILE: &str = ".woodward-units.json";
 
-/// Which files of a directory are ours.
+/// The list of generated files in a directory.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// By id of the tree.
+    /// The files of each tree, by tree id.
     pub trees: BTreeMap<String, Owned>,
 }
 
-/// The files of a tree.
+/// The generated files of one tree.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Owned {
-    /// The tree file.
+    /// The path of the tree file.
     pub source: String,
     /// `native`, `supervised` or `auto`.
     pub mode: String,
-    /// The release of systemd they are for.
+    /// The systemd release that the files were generated for.
     pub systemd: u32,
-    /// By name.
+    /// The files, by name.
     pub files: BTreeMap<String, Mark>,
-    /// Those to which the host's presets could not be applied yet.
+    /// The units to which the host's presets have not been applied yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unset: Vec<String>,
 }
 
-/// What is known of a file.
+/// The manifest's record of one file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
-    /// As it stands in the file.
+    /// The value of the file's `Hash=` line.
     pub hash: String,
-    /// Permissions, octal: `0644`.
+    /// The permissions in octal, such as `0644`.
     pub mode: String,
 }
 
-/// A file as it shall be.
+/// A unit file to be written.
 #[derive(Clone, Debug, PartialEq)]
 pub struct File {
-    /// Its name.
+    /// The file name.
     pub name: String,
-    /// Path of its child.
+    /// The path of the child that the unit represents.
     pub path: String,
-    /// All of it.
+    /// The complete text.
     pub text: String,
-    /// Permissions: 0600 if it holds a value that came from an environment file, else 0644.
+    /// The permissions: 0600 if the text contains a secret, such as a value from an environment file, and
+    /// 0644 otherwise.
     pub mode: u32,
 }
 
-/// A file as it is found.
+/// What exists on disk under a unit's file name.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Found {
-    /// Nothing has this name.
+    /// No such file exists.
     Nothing,
-    /// A link, or something else that is no file: what it is.
+    /// A link or another entry that is not a regular file, with a description of it.
     NoFile(String),
-    /// A file.
+    /// A regular file.
     File {
-        /// All of it; `None`: it is no text.
+        /// The complete text, or `None` if it is not UTF-8.
         text: Option<String>,
-        /// Permissions.
+        /// The permissions.
         mode: u32,
     },
 }
 
-/// What is to be done with a file, and whether a person must agree.
+/// The change needed for one file, and any conflict that prevents it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Step {
-    /// Its name.
+    /// The file name.
     pub name: String,
-    /// What happened.
+    /// The kind of change.
     pub what: What,
-    /// Why it is not ours to change.
+    /// The reason why woodward must not change the file, if there is one.
     pub hands_off: Option<HandsOff>,
 }
 
-/// What is to be done with a file.
+/// The kind of change that a file needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum What {
-    /// Nothing: it is as it shall be.
+    /// The file is up to date.
     Same,
-    /// It is not there yet.
+    /// The file does not exist yet.
     New,
-    /// Its text or its permissions are others.
+    /// The file's text or permissions differ.
     Changed,
-    /// The tree no longer has it.
+    /// The tree no longer generates the file.
     Removed,
 }
 
-/// Whose a file is, if not ours alone.
+/// A reason why woodward must not overwrite or remove a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HandsOff {
-    /// It was not generated, or it is no file.
+    /// The file was not generated by woodward, or is not a regular file.
     Stranger(String),
-    /// It was generated and then changed.
+    /// The file was edited after it was generated.
     ByHand,
-    /// It was generated from another tree.
+    /// The file was generated from this other tree.
     OfTree(String),
 }
 
 impl HandsOff {
-    /// `--force` may take it. What belongs to another tree would come back with that one.
+    /// Returns whether `--force` overrides the conflict. It does not for another tree's file, which that tree
+    /// would write again.
     pub fn yields(&self) -> bool {
         !matches!(self, HandsOff::OfTree(_))
     }
 }
 
-/// The files of a rendering.
+/// Returns the files of a rendering, with their headers, hashes and permissions.
 pub fn files(plan: &Plan, options: &Options, rendering: &Rendering) -> Vec<File> {
     let secrets = plan
         .workers
@@ -128,7 +130,7 @@ pub fn files(plan: &Plan, options: &Options, rendering: &Rendering) -> Vec<File>
             worker.environment.iter().filter(move |(name, _)| secret(name)).map(|(_, value)| value.as_str())
         })
         .chain(plan.secrets.iter().map(String::as_str))
-        // Shorter ones would be found in every text, and hide nothing.
+        // Shorter values would match almost any text, and are too short to be secret.
         .filter(|value| value.len() >= 4);
     let secrets = Sought::of(
         secrets.flat_map(|secret| [secret.to_owned(), escape::word(secret).trim_matches('"').to_owned()]),
@@ -144,7 +146,7 @@ pub fn files(plan: &Plan, options: &Options, rendering: &Rendering) -> Vec<File>
         .collect()
 }
 
-/// Texts that are looked for all at once: in order, and none begins with another.
+/// A set of strings to search for at once. They are sorted, and none is a prefix of another.
 struct Sought(Vec<String>);
 
 impl Sought {
@@ -155,7 +157,8 @@ impl Sought {
         Sought(texts)
     }
 
-    /// Whether one of them stands in this text. Of those that are not behind what is left of it only the last can begin it.
+    /// Returns whether any of the strings occurs in `text`. At each position, only the last string that sorts
+    /// at or before the remaining text can be a prefix of it.
     fn are_in(&self, text: &str) -> bool {
         (0..text.len()).any(|at| {
             let rest = &text.as_bytes()[at..];
@@ -165,7 +168,7 @@ impl Sought {
     }
 }
 
-/// The text of a unit, with what makes it ours.
+/// Returns the text of a unit with the header, the ownership markers and the hash.
 fn marked(tree: &str, options: &Options, unit: &Unit) -> String {
     let mut unit = unit.clone();
     let rule = "identifies the tree that owns this file";
@@ -184,7 +187,7 @@ fn marked(tree: &str, options: &Options, unit: &Unit) -> String {
     text.strip_suffix('\n').map(|text| format!("{text}{hash}\n")).unwrap_or(text)
 }
 
-/// The flags without which other units would come out.
+/// Returns the command-line flags needed to generate the same units again.
 fn flags(options: &Options) -> String {
     let mut flags = String::new();
     if options.mode != Mode::default() {
@@ -199,23 +202,23 @@ fn flags(options: &Options) -> String {
     flags
 }
 
-/// The last line, up to the hash.
+/// The start of the last line of a generated file.
 const HASH: &str = "Hash=";
 
-/// What a file says of itself.
+/// The ownership markers in a generated file.
 struct Marks<'t> {
     tree: &'t str,
     hash: &'t str,
-    /// It is as it was generated.
+    /// Whether the file is unchanged since it was generated.
     whole: bool,
 }
 
-/// Whether a file is as it was generated.
+/// Returns whether a file is unchanged since it was generated.
 pub fn is_whole(text: &str) -> bool {
     marks(text).is_some_and(|marks| marks.whole)
 }
 
-/// Whether a file was generated from this tree.
+/// Returns whether a file was generated from this tree.
 pub fn is_of(text: &str, tree: &str) -> bool {
     marks(text).is_some_and(|marks| marks.tree == tree)
 }
@@ -229,7 +232,7 @@ fn marks(text: &str) -> Option<Marks<'_>> {
     Some(Marks { tree, hash: found, whole })
 }
 
-/// FNV-1a, 64 bits: it tells an edited file from one that was not, and keeps no secret.
+/// Hashes text with 64-bit FNV-1a. This detects edits, but is not cryptographically secure.
 fn hash(text: &str) -> String {
     let hash = text.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
@@ -237,7 +240,8 @@ fn hash(text: &str) -> String {
     format!("{hash:016x}")
 }
 
-/// What must be done so that the files of a tree are these and no others, in the order of the files, removals last.
+/// Returns the steps that replace a tree's current files with `files`. They are in the order of `files`, with
+/// removals last.
 pub fn steps(
     tree: &str,
     files: &[File],
@@ -265,7 +269,7 @@ pub fn steps(
     steps
 }
 
-/// Whose a file is; `None`: ours alone.
+/// Returns the reason why this tree must not change a file, or `None` if it may.
 fn whose(tree: &str, found: &Found) -> Option<HandsOff> {
     let text = match found {
         Found::Nothing => return None,
@@ -281,19 +285,19 @@ fn whose(tree: &str, found: &Found) -> Option<HandsOff> {
 }
 
 impl Manifest {
-    /// Reads one.
+    /// Parses a manifest from JSON.
     pub fn read(text: &str) -> Result<Manifest, String> {
         serde_json::from_str(text).map_err(|error| error.to_string())
     }
 
-    /// Its text.
+    /// Returns the manifest as JSON.
     pub fn text(&self) -> String {
         let mut text = serde_json::to_string_pretty(self).expect("names and numbers are JSON");
         text.push('\n');
         text
     }
 
-    /// With these files as those of a tree; without the tree if there are none.
+    /// Replaces a tree's entry with `files`, or removes the entry if there are none.
     pub fn with(mut self, tree: &str, options: &Options, files: &[File]) -> Manifest {
         let mark = |file: &File| {
             let hash = marks(&file.text).map(|marks| marks.hash.to_owned()).unwrap_or_default();
@@ -312,18 +316,18 @@ impl Manifest {
         self
     }
 
-    /// Units of a tree to which the host's presets are still to be applied.
+    /// Returns the units of a tree to which the host's presets have not been applied yet.
     pub fn unset(&self, tree: &str) -> impl Iterator<Item = &String> {
         self.trees.get(tree).into_iter().flat_map(|owned| &owned.unset)
     }
 
-    /// With these as the ones to which presets are still to be applied.
+    /// Sets the units of a tree to which presets have not been applied yet.
     pub fn with_unset(mut self, tree: &str, units: Vec<String>) -> Manifest {
         self.trees.entry(tree.to_owned()).and_modify(|owned| owned.unset = units);
         self
     }
 
-    /// Lists also what an earlier one had of a tree: what is true while files are being written.
+    /// Adds the tree's files from an earlier manifest. Both sets may exist while files are being written.
     pub fn and(mut self, tree: &str, earlier: &Manifest) -> Manifest {
         let files = earlier.trees.get(tree).map(|owned| owned.files.clone()).unwrap_or_default();
         if let Some(owned) = self.trees.get_mut(tree) {
@@ -334,13 +338,13 @@ impl Manifest {
         self
     }
 
-    /// Some file in it is not for everybody.
+    /// Returns whether any listed file has restricted permissions.
     pub fn is_secret(&self) -> bool {
         self.trees.values().flat_map(|owned| owned.files.values()).any(|mark| mark.mode != "0644")
     }
 }
 
-/// Files one behind the other, each behind its name.
+/// Concatenates the files, each after a comment with its name.
 pub fn together(files: &[File]) -> String {
     let mut text = String::new();
     for (n, file) in files.iter().enumerate() {

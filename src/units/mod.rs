@@ -1,14 +1,16 @@
-//! Trees as systemd units: what a tree means, in the words of systemd.
+//! Renders trees as systemd units.
 //!
 //! ```text
-//! Plan ─┬─ auto: which way, per subtree ─┬─ native      a service per worker, an anchor per supervisor ─┐
-//!       │                                └─ supervised  one service that is `woodward run`             ─┴─ Units ─ text
-//!       └─ deviation: what this systemd cannot say, by name
+//! Plan ─┬─ auto: a mode per subtree ─┬─ native      a service per worker, an anchor per supervisor ─┐
+//!       │                            └─ supervised  one service that runs `woodward run`           ─┴─ Units ─ text
+//!       └─ deviation: named differences between the units and the tree
 //! ```
 //!
-//! Everything here is a function of the plan and the [`Options`]: no clock, no disk, no environment, so that two
-//! renderings of one tree are the same bytes. Every line of a unit knows which key of the tree it comes from and by
-//! which rule ([`Why`]). What a release of systemd cannot express is a [`Deviates`], never silence.
+//! Rendering is a pure function of the plan and the [`Options`]. It reads no clock, disk or environment, so
+//! the same input always gives the same bytes.
+//!
+//! Every line of a unit records the tree key and the rule that produced it ([`Why`]). Anything that the
+//! target systemd release cannot express is reported as a [`Deviates`].
 
 pub mod auto;
 pub mod deviation;
@@ -41,76 +43,76 @@ pub use model::{Line, Section, Unit, Why};
 pub use refuse::refuse;
 pub use release::Release;
 
-/// How a tree becomes units.
+/// The kind of units to generate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
-    /// Plain units; nothing of ours at run time but, where asked for, `woodward ready`.
+    /// Plain units that need no woodward daemon. They may call helpers such as `woodward ready`.
     Native,
     /// One unit whose main process is `woodward run`.
     Supervised,
-    /// Per subtree the first of these that is faithful.
+    /// Native for each subtree whose behaviour plain units preserve, and supervised for the others.
     #[default]
     Auto,
 }
 
-/// Whose manager the units are for.
+/// The systemd instance that the units are for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Scope {
-    /// PID 1.
+    /// The system manager, PID 1.
     #[default]
     System,
-    /// `systemd --user`.
+    /// A user manager, `systemd --user`.
     User,
 }
 
-/// What is asked of a rendering.
+/// The options for rendering a tree as units.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Which way.
+    /// The kind of units to generate.
     pub mode: Mode,
-    /// The release that will read the units.
+    /// The systemd release that will read the units.
     pub release: Release,
-    /// Whose manager will.
+    /// The systemd instance that will run the units.
     pub scope: Scope,
-    /// In front of every unit's name.
+    /// The prefix of every unit name.
     pub prefix: String,
-    /// Where the tree file will lie when the units run: `SourcePath=`, and what `woodward run` is given.
+    /// The path of the tree file on the target host, for `SourcePath=` and `woodward run`.
     pub source: PathBuf,
-    /// Where `woodward` will lie.
+    /// The path of the `woodward` binary on the target host.
     pub program: PathBuf,
-    /// What the tree's variables were set to; `woodward run` is told so.
+    /// The tree variables that were set. They are passed on to `woodward run`.
     pub vars: Vec<(String, String)>,
-    /// The environment the tree was read with; `woodward run` has it too.
+    /// The environment that the tree was read with. It is passed on to `woodward run`.
     pub environment: Vec<(String, String)>,
-    /// Deviations that are agreed to: `auto` stays native in spite of them, `--strict` lets them pass.
+    /// The accepted deviations. They neither make `auto` choose supervised mode nor fail `--strict`.
     pub accepted: Vec<Deviation>,
 }
 
-/// What became of a tree.
+/// The result of rendering a tree.
 #[derive(Clone, Debug, Default)]
 pub struct Rendering {
-    /// In start order; auxiliary units stand behind the supervisor they belong to.
+    /// The units, in start order. Auxiliary units follow the supervisor that they belong to.
     pub units: Vec<Unit>,
-    /// Where the units mean something else than the tree, in tree order.
+    /// The differences in behaviour between the units and the tree, in tree order.
     pub deviations: Vec<Deviates>,
-    /// Per subtree, in tree order: path, the mode chosen, why.
+    /// The mode chosen for each subtree and the reason, in tree order.
     pub choices: Vec<Choice>,
 }
 
-/// Why a tree has no units.
+/// An error that prevents a tree from being rendered.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum Error {
-    /// Nothing that could be written would do what this child asks for.
+    /// No unit can express this child's configuration.
     #[error("cannot generate a unit for {path}: {text}")]
     Impossible {
-        /// Path of the child.
+        /// The path of the child.
         path: String,
-        /// What is in the way.
+        /// The reason.
         text: String,
     },
 }
 
-/// The units of a tree.
+/// Renders a tree as units in the requested mode.
 pub fn generate(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
     let plan = &*with_program(plan, options);
     let rendering = match options.mode {
@@ -122,7 +124,8 @@ pub fn generate(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
     Ok(rendering)
 }
 
-/// What stands for a unit or a container in the tree is this program, which has to be called by its name in a unit.
+/// Replaces the [`OWN`] placeholder with the path of `woodward` in the services that wrap a unit or a
+/// container.
 fn with_program<'p>(plan: &'p Plan, options: &Options) -> Cow<'p, Plan> {
     let has_own = |worker: &WorkerPlan| worker.unit.is_some() || worker.container.is_some();
     if !plan.workers.iter().any(has_own) {
@@ -140,17 +143,17 @@ fn with_program<'p>(plan: &'p Plan, options: &Options) -> Cow<'p, Plan> {
 }
 
 impl Rendering {
-    /// Deviations that nobody has agreed to: `--strict` refuses them.
+    /// Returns the deviations that were not accepted. `--strict` fails if there are any.
     pub fn unaccepted<'r>(&'r self, options: &'r Options) -> impl Iterator<Item = &'r Deviates> {
         self.deviations.iter().filter(|deviates| !options.accepted.contains(&deviates.deviation))
     }
 }
 
 impl Mode {
-    /// All of them.
+    /// All modes.
     pub const ALL: &[Mode] = &[Mode::Native, Mode::Supervised, Mode::Auto];
 
-    /// The word for it on the command line and in reports.
+    /// Returns the name used on the command line and in reports.
     pub fn name(self) -> &'static str {
         match self {
             Mode::Native => "native",
@@ -160,14 +163,14 @@ impl Mode {
     }
 }
 
-/// What was chosen for a subtree.
+/// The mode chosen for a subtree.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Choice {
-    /// Path of the supervisor or worker.
+    /// The path of the supervisor or worker.
     pub path: String,
     /// `Native` or `Supervised`.
     pub mode: Mode,
-    /// One sentence.
+    /// The reason for the choice, in one sentence.
     pub reason: String,
 }
 
@@ -175,7 +178,7 @@ pub struct Choice {
 pub(crate) mod tests {
     use super::*;
 
-    /// For a system's manager of the oldest release.
+    /// Returns options for the system manager of the oldest supported release.
     pub fn options() -> Options {
         Options {
             mode: Mode::Auto,

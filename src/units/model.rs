@@ -1,37 +1,37 @@
-//! A unit as a list of lines, each with its reason; and its text.
+//! The model of a generated unit: a list of lines, each with the reason why it was generated.
 
 use std::fmt::{self, Display, Write as _};
 
 /// A unit file.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Unit {
-    /// File name: `acs-naming.service`.
+    /// The file name, such as `acs-naming.service`.
     pub name: String,
-    /// Path of the child it stands for.
+    /// The path of the child that the unit represents.
     pub path: String,
-    /// In the order of the file: sections do not mix.
+    /// The lines in file order, grouped by section.
     pub lines: Vec<Line>,
 }
 
-/// One assignment.
+/// One assignment in a unit file.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Line {
-    /// Where it stands.
+    /// The section that contains the line.
     pub section: Section,
-    /// systemd's word.
+    /// The systemd key.
     pub key: &'static str,
-    /// As it is written: already escaped.
+    /// The value, already escaped.
     pub value: String,
-    /// Where it comes from.
+    /// The reason for the line.
     pub why: Why,
 }
 
-/// Where a line comes from.
+/// The reason why a line was generated, as shown by `units explain`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Why {
-    /// Path of the child whose key it is.
+    /// The path of the child that has the key.
     pub path: String,
-    /// The key of the tree: `shutdown`, `ready.tcp`; empty if it follows from the shape of the tree.
+    /// The tree key, such as `shutdown` or `ready.tcp`. Empty if the line follows from the tree's structure.
     pub key: &'static str,
     /// The rule, in one sentence.
     pub rule: &'static str,
@@ -46,17 +46,17 @@ pub enum Section {
     Socket,
     Slice,
     Install,
-    /// `[X-Woodward]`: systemd skips it.
+    /// `[X-Woodward]`, which systemd ignores.
     Woodward,
 }
 
 impl Unit {
-    /// An empty unit for a child.
+    /// Creates an empty unit for the child at `path`.
     pub fn new(name: impl Into<String>, path: impl Into<String>) -> Unit {
         Unit { name: name.into(), path: path.into(), lines: Vec::new() }
     }
 
-    /// Adds a line at the end of its section. The value is written as it is: escape it first ([`super::escape`]).
+    /// Adds a line at the end of its section. The value must already be escaped ([`super::escape`]).
     pub fn set(
         &mut self,
         section: Section,
@@ -69,7 +69,7 @@ impl Unit {
         self.insert(at, section, key, value.into(), tree_key, rule);
     }
 
-    /// Adds a line in front of the others of its key, if there are any; else as [`Unit::set`] does.
+    /// Adds a line before the other lines with the same key. If there are none, behaves like [`Unit::set`].
     pub fn set_first(
         &mut self,
         section: Section,
@@ -97,7 +97,7 @@ impl Unit {
         self.lines.insert(at, Line { section, key, value, why });
     }
 
-    /// The values of a key, in order.
+    /// Returns the values of a key, in order.
     pub fn values(&self, section: Section, key: &str) -> impl Iterator<Item = &str> {
         self.lines
             .iter()
@@ -119,7 +119,7 @@ impl Display for Section {
     }
 }
 
-/// The text of the file.
+/// Formats the unit as the text of its file.
 impl Display for Unit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut text = String::new();

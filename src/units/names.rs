@@ -1,25 +1,26 @@
-//! Names of units out of paths of children.
+//! Derives unit names from the paths of children.
 //!
-//! A name is the prefix and the ids from the root on, joined by `-`: short, and what people type. Three things can go
-//! wrong with it, and each has its rule:
+//! A name is the prefix followed by the ids from the root down, joined by `-`, which keeps it short and easy
+//! to type. Three cases need escaping, in the style of `systemd-escape(1)`:
 //!
-//! * `@` would make a template: it is written as `systemd-escape(1)` does, `\x40`. A dot at the very beginning would hide
-//!   the file: `\x2e`.
-//! * Two children have the same name (`a/b-c` and `a-b/c`): the `-` within their ids becomes `\x2d`, for these two only.
-//! * A child has the name of an auxiliary unit (a worker `meter` beside the meter of its supervisor): the first
-//!   character of its id is escaped too. `systemd-escape --unescape` gives the id back in every case.
+//! * `@` would make the unit a template, so it becomes `\x40`. A leading dot would hide the file, so it
+//!   becomes `\x2e`.
+//! * If two children would get the same name (`a/b-c` and `a-b/c`), each `-` within their ids becomes `\x2d`.
+//! * If a child would get the name of an auxiliary unit (such as a worker called `meter`), the first
+//!   character of its id is also escaped.
 //!
-//! Slices are another matter: in them `-` *is* the hierarchy, so ids are always escaped there ([`super::slices`]).
+//! `systemd-escape --unescape` recovers the id in every case. In slice names, `-` expresses the hierarchy, so
+//! ids are always escaped there ([`super::slices`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::plan::Plan;
 
-/// What follows the name of a supervisor or worker in the names of units that belong to it.
+/// The name suffixes reserved for the auxiliary units of a supervisor or worker.
 pub const AUXILIARY: &[&str] = &["meter", "abort", "delay", "retry"];
 
-/// The name of a unit without its ending, as long as nothing else has it: prefix, then the ids from the root on, joined
-/// by `-`. Ids hold `[A-Za-z0-9_.:@-]` only.
+/// Returns a unit's name without its type suffix, assuming that there is no collision: the prefix and the
+/// ids, joined by `-`. Ids contain only `[A-Za-z0-9_.:@-]`.
 pub fn stem(prefix: &str, path: &str) -> String {
     shown(format!("{prefix}{}", path.replace('/', "-")))
 }
@@ -32,21 +33,21 @@ fn shown(joined: String) -> String {
     }
 }
 
-/// An id as `systemd-escape` writes it: with no `-` in it.
+/// Escapes `-` and `@` in an id, as `systemd-escape` does.
 pub fn escaped(id: &str) -> String {
     id.replace('-', "\\x2d").replace('@', "\\x40")
 }
 
-/// The names of a whole tree: different for different paths.
+/// The unit names of a whole tree. Different paths get different names.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Names {
     prefix: String,
-    /// By path, where the plain name will not do.
+    /// The escaped names of the paths whose plain name would collide.
     special: BTreeMap<String, String>,
 }
 
 impl Names {
-    /// The names of a tree.
+    /// Assigns a name to every child of a tree.
     pub fn of(plan: &Plan, prefix: &str) -> Names {
         let supervisors = plan.supervisors.iter().map(|supervisor| supervisor.path.as_str());
         Names::among(supervisors, plan.workers.iter().map(|worker| worker.path.as_str()), prefix)
@@ -76,7 +77,7 @@ impl Names {
         Names { prefix: prefix.to_owned(), special }
     }
 
-    /// The name of a child's unit without its ending.
+    /// Returns the name of a child's unit without its type suffix.
     pub fn stem(&self, path: &str) -> String {
         self.special.get(path).cloned().unwrap_or_else(|| stem(&self.prefix, path))
     }

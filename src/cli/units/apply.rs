@@ -1,14 +1,16 @@
-//! `woodward units apply`: the units of a tree made what the tree now says, with no more restarts than that takes, and
-//! told before it is done.
+//! `woodward units apply`: updates a tree's installed units and restarts as few of them as possible.
 //!
-//! ```text
-//! files there, files as they shall be, what is up ─ forecast ─ told ─┬─ --dry-run: that was all
-//!                                                                    └─ write ─ stop what goes ─ put in place ─ daemon-reload ─ restart, start
-//! ```
+//! 1. Predict the effect from the old files, the new files and the active units, and print it. `--dry-run`
+//!    stops here.
+//! 2. Write the new files under temporary names.
+//! 3. Stop the removed units, using their old files and without propagating the stop. Mark the units that
+//!    must restart.
+//! 4. Rename the files into place and run `daemon-reload`.
+//! 5. Enqueue all restarts at once, so that systemd orders them as one transaction and adds the units that
+//!    follow through `PartOf=`.
 //!
-//! What goes is stopped by its own old file and takes nobody along. What restarts is marked before its file changes and then
-//! enqueued in one go, so that systemd orders all of it as one transaction; what follows a restart by `PartOf=` it adds
-//! itself. systemd keeps the marks: whoever applies after one that was interrupted finds them, and no other file.
+//! systemd stores the restart marks, so an interrupted apply can be finished by the next one without a state
+//! file.
 
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Write};
@@ -56,7 +58,7 @@ pub struct Args {
     json: bool,
 }
 
-/// What happens to a unit.
+/// The predicted effect on one unit, as a row of the report.
 #[derive(Serialize)]
 struct Consequence {
     unit: String,
@@ -64,7 +66,7 @@ struct Consequence {
     because: String,
 }
 
-/// Does it.
+/// Runs `woodward units apply`.
 pub fn run(args: &Args) -> Result<Code, Failure> {
     let _wait = Wait::for_systemd("apply the units", &args.timeout);
     let rendered = args.asked.render()?;
@@ -91,7 +93,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     }
     let tree = &rendered.plan.tree.id;
     let after = place.manifest().clone().with(tree, &rendered.options, &files);
-    // Elsewhere nobody has enabled them.
+    // Units in a directory given with `--output` were never enabled, so there is nothing to disable.
     let ends = if args.output.is_none() { ending(&place, &steps) } else { Vec::new() };
     place.carry_out(tree, after, &files, &steps, || {
         prepare(&manager, &forecast)?;
@@ -104,7 +106,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     Ok(if heard { Code::Done } else { Code::Failed })
 }
 
-/// What a person can do when systemd has not done all of it.
+/// Returns the hint that tells the operator how to finish an apply that systemd did not complete.
 fn left(forecast: &Forecast) -> String {
     let hint = "the files are installed; run the same command again to finish the pending restarts";
     match forecast.of(What::Start) {
@@ -113,7 +115,8 @@ fn left(forecast: &Forecast) -> String {
     }
 }
 
-/// Says what will be done, which is done whether somebody reads that (`| head -1`) or not. `false`: it could not be written.
+/// Prints the plan. A closed pipe (`| head -1`) is ignored, so that the apply still runs. Returns `false`
+/// after any other write error.
 pub(super) fn announce(text: &str) -> bool {
     let mut out = std::io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
@@ -125,7 +128,7 @@ pub(super) fn announce(text: &str) -> bool {
     }
 }
 
-/// What writing these files would do to what is up.
+/// Predicts what writing `files` would do to the active units.
 fn foretell(
     args: &Args,
     rendered: &Rendered,
@@ -149,18 +152,18 @@ fn foretell(
     Ok(foresee(&old, &new, &up, &marked, &wanted))
 }
 
-/// Units as systemd has them.
+/// The current state of a tree's units in systemd.
 #[derive(Default)]
 pub(super) struct Now {
-    /// They are up.
+    /// The units that are active, activating or reloading.
     pub up: BTreeSet<String>,
-    /// They were to restart, and have not.
+    /// The units that an earlier apply marked for a restart that has not happened yet.
     pub marked: BTreeSet<String>,
-    /// Those of templates.
+    /// The loaded instances of template units.
     pub instances: BTreeSet<String>,
 }
 
-/// How these units are, and the instances of templates among them.
+/// Queries systemd for the state of the named units, including the instances of any templates.
 pub(super) fn now(manager: &Manager, names: &BTreeSet<&str>) -> Result<Now, Failure> {
     let Now { mut up, mut marked, mut instances } = Now::default();
     if !manager.runs() {
@@ -192,7 +195,7 @@ pub(super) fn now(manager: &Manager, names: &BTreeSet<&str>) -> Result<Now, Fail
     Ok(Now { up, marked, instances })
 }
 
-/// Stops what goes, and marks what restarts.
+/// Stops the removed units and marks the units that must restart.
 pub(super) fn prepare(manager: &Manager, forecast: &Forecast) -> Result<(), Failure> {
     let stops = forecast.of(What::Stop);
     if !stops.is_empty() {
@@ -204,16 +207,16 @@ pub(super) fn prepare(manager: &Manager, forecast: &Forecast) -> Result<(), Fail
     Ok(())
 }
 
-/// Restarts and starts what was foretold, as one transaction.
+/// Starts and restarts the units in the forecast. The restarts form one transaction.
 pub(super) fn carry_out(manager: &Manager, forecast: &Forecast) -> Result<(), Failure> {
     let starts = forecast.of(What::Start);
     if !starts.is_empty() {
-        // Not waited for here: what restarts may have to start behind it.
+        // Do not wait yet, because a restarted unit may have to be ordered after these starts.
         manager.tell(&["start", "--no-block"], starts.iter().copied())?;
     }
     if !forecast.roots().is_empty() {
         manager.tell(&["reload-or-restart", "--marked"], [])?;
-        // It has waited for those alone.
+        // systemctl waits only for the marked units, not for those that restart with them.
         manager.settled(&forecast.of(What::Restart))?;
     }
     if !starts.is_empty() {
@@ -222,7 +225,7 @@ pub(super) fn carry_out(manager: &Manager, forecast: &Forecast) -> Result<(), Fa
     Ok(())
 }
 
-/// What happens to whom.
+/// Formats the forecast as a table or as JSON.
 pub(super) fn text(tree: &str, forecast: &Forecast, json: bool) -> Result<String, Failure> {
     let consequences: Vec<Consequence> = forecast.fates.iter().map(consequence).collect();
     if json {

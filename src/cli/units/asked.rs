@@ -1,4 +1,4 @@
-//! What is asked of a rendering on the command line, the same for all verbs that render: which tree, for whom.
+//! The command-line arguments shared by all commands that render a tree as units.
 
 use std::path::{Path, PathBuf};
 
@@ -11,7 +11,7 @@ use crate::tree::{self};
 use crate::units::template::{self, Instances, Misfit};
 use crate::units::{self, Deviation, Mode, Options, Release, Rendering, Scope};
 
-/// Which tree, and how it becomes units.
+/// The tree to render and the options for rendering it.
 #[derive(clap::Args)]
 pub struct Asked {
     /// Tree file
@@ -66,17 +66,17 @@ pub struct Asked {
     pub program: Option<PathBuf>,
 }
 
-/// A tree as units.
+/// A tree together with the units rendered from it.
 pub struct Rendered {
-    /// The tree.
+    /// The plan read from the tree file.
     pub plan: Plan,
-    /// What is asked of the rendering.
+    /// The options that the tree was rendered with.
     pub options: Options,
-    /// The units.
+    /// The generated units and their deviations.
     pub rendering: Rendering,
-    /// With templates: what did not fit them.
+    /// With `--template`, the units that the template cannot express.
     pub misfits: Vec<Misfit>,
-    /// Warnings about the tree; about this host only if the units are for it.
+    /// Warnings about the tree. Warnings about this host are included only if the units are meant for it.
     pub warnings: Vec<Diagnostic>,
 }
 
@@ -100,7 +100,7 @@ impl Asked {
         Ok(first)
     }
 
-    /// With these variables.
+    /// Reads and renders the tree for one set of variables.
     fn once(&self, vars: &[(String, String)]) -> Result<Rendered, Failure> {
         let how = self.for_reading(vars);
         let (reading, plan) = reading(&self.tree, &how)?;
@@ -114,7 +114,8 @@ impl Asked {
         Ok(Rendered { plan, options, rendering, misfits: Vec::new(), warnings })
     }
 
-    /// How the tree is read: as on the host where the units will run, without what is here by chance.
+    /// Returns the options for reading the tree as on the target host. The caller's environment is left out,
+    /// except for the variables named with `--env`.
     pub fn for_reading(&self, vars: &[(String, String)]) -> tree::Options {
         let here = tree::Options::of_this_process();
         let given = |given: &String| match given.split_once('=') {
@@ -130,7 +131,7 @@ impl Asked {
         }
     }
 
-    /// How it is rendered, if it was read like this.
+    /// Returns the rendering options for a tree that was read with `reading`.
     pub fn options(&self, reading: tree::Options) -> Options {
         let file = self.tree.file_name().map(PathBuf::from).unwrap_or_default();
         let host = self.host.clone().map(|host| ("host".to_owned(), host));
@@ -152,13 +153,13 @@ fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_path_buf())
 }
 
-/// Where this program lies.
+/// Returns the path of the running woodward binary.
 pub fn this_program() -> PathBuf {
     std::env::current_exe().unwrap_or_else(|_| PathBuf::from("/usr/bin/woodward"))
 }
 
 fn values(text: &str) -> Result<(String, Vec<String>), String> {
-    let (name, values) = text.split_once('=').ok_or("NAME=FIRST..LAST or NAME=A,B,C")?;
+    let (name, values) = text.split_once('=').ok_or("expected NAME=FIRST..LAST or NAME=A,B,C")?;
     Ok((name.to_owned(), template::values(values)?))
 }
 
@@ -175,7 +176,7 @@ fn one_of<'a>(names: impl Iterator<Item = &'a str>) -> String {
     format!("expected one of {}", names.collect::<Vec<_>>().join(", "))
 }
 
-/// What the name of a unit may begin with.
+/// Validates a prefix for unit names.
 fn prefix(text: &str) -> Result<String, String> {
     let fits =
         text.chars().all(|c| c.is_ascii_alphanumeric() || "_.:-".contains(c)) && !text.starts_with('.');

@@ -1,4 +1,4 @@
-//! `woodward units check`: whether a directory holds the units of a tree, and nothing old of it.
+//! `woodward units check`: checks that a directory contains a tree's current units and no stale ones.
 
 use std::path::{Path, PathBuf};
 
@@ -25,7 +25,7 @@ pub struct Args {
     json: bool,
 }
 
-/// Does it.
+/// Runs `woodward units check`.
 pub fn run(args: &Args) -> Result<Code, Failure> {
     let rendered = args.asked.render()?;
     let report = Report::of(&rendered);
@@ -37,7 +37,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     check(&rendered, &files, &args.output, report, args.json)
 }
 
-/// What differs, a line each, and the exit code.
+/// Prints one line for each file that differs, and returns the exit code.
 pub fn check(
     rendered: &Rendered,
     files: &[File],

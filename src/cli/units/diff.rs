@@ -1,4 +1,4 @@
-//! `woodward units diff`: what generating would change in a directory, as a unified diff.
+//! `woodward units diff`: shows what `units generate` would change in a directory, as a unified diff.
 
 use std::path::{Path, PathBuf};
 
@@ -21,7 +21,7 @@ pub struct Args {
     output: PathBuf,
 }
 
-/// Does it.
+/// Runs `woodward units diff`.
 pub fn run(args: &Args) -> Result<Code, Failure> {
     let rendered = args.asked.render()?;
     let files = manifest::files(&rendered.plan, &rendered.options, &rendered.rendering);
@@ -37,7 +37,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     Ok(if out.is_empty() { Code::Done } else { Code::Failed })
 }
 
-/// The difference in one file.
+/// Returns the diff of one file. `there` is its current text.
 fn one(dir: &Path, step: &Step, there: &str, file: Option<&File>, style: Style) -> String {
     let path = dir.join(&step.name).display().to_string();
     let mut out = String::new();
@@ -57,7 +57,7 @@ fn one(dir: &Path, step: &Step, there: &str, file: Option<&File>, style: Style) 
     out
 }
 
-/// The hash follows from all the other lines.
+/// Removes the `Hash=` line, which changes with any other line and would only clutter the diff.
 fn without_hash(text: &str) -> String {
     text.lines().filter(|line| !line.starts_with("Hash=")).map(|line| format!("{line}\n")).collect()
 }

@@ -1,4 +1,5 @@
-//! `woodward units directories`: what the key `directories` of a tree is in a unit, `ExecStartPre=`.
+//! `woodward units directories`: implements the tree key `directories` for generated units, which call it in
+//! `ExecStartPre=`.
 
 use std::path::PathBuf;
 
@@ -20,7 +21,7 @@ pub struct Args {
     directories: Vec<PathBuf>,
 }
 
-/// Does it.
+/// Runs `woodward units directories`.
 pub fn run(args: &Args) -> Result<Code, Failure> {
     let identity = Identity { user: args.user.clone(), group: args.group.clone(), ..Identity::default() };
     let made = os::make_directories(&args.directories, &identity);

@@ -1,5 +1,7 @@
-//! `woodward units exec`: a command line of a unit, read at each start as systemd reads it. An imported tree has it where a
-//! tree has no word for what systemd does: variables in arguments, defaults below a file, a program under another name.
+//! `woodward units exec`: executes a command line, expanding it at each start as systemd would.
+//!
+//! Imported trees use it for systemd features that have no tree key: variables in arguments, defaults that an
+//! environment file overrides, and a different `argv[0]`.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -33,7 +35,7 @@ pub struct Args {
     command: Vec<OsString>,
 }
 
-/// Does it; returns only when it cannot.
+/// Replaces this process with the command. Returns only on an error.
 pub fn run(args: &Args) -> Result<Code, Failure> {
     let environment = environment(args)?;
     let value = |name: &str| Ok::<_, Infallible>(environment.get(name).cloned());
@@ -50,12 +52,12 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     let file = c_string(&text(program))?;
     woodward_keeper::first::give_back();
     let Err(error) = nix::unistd::execvpe(&file, &argv, &variables);
-    // As systemd ends a service that it cannot execute.
+    // Exit with the status that systemd uses for a service that it cannot execute.
     say(format_args!("cannot execute {}: {}", program.display(), error.desc()));
     std::process::exit(CANNOT_EXECUTE.into())
 }
 
-/// What the command finds, by name.
+/// Builds the command's environment from this process's environment and the flags.
 fn environment(args: &Args) -> Result<BTreeMap<String, String>, Failure> {
     let own = std::env::vars_os().map(|(name, value)| (text(&name), text(&value)));
     let mut variables: BTreeMap<String, String> = own.collect();
@@ -75,7 +77,8 @@ fn environment(args: &Args) -> Result<BTreeMap<String, String>, Failure> {
     Ok(variables)
 }
 
-/// Each byte as a character of its own: what is not UTF-8 goes through unchanged, and all that has a meaning is ASCII.
+/// Maps each byte to one character, so that invalid UTF-8 passes through unchanged. All characters with a
+/// special meaning are ASCII.
 fn text(bytes: &(impl AsRef<std::ffi::OsStr> + ?Sized)) -> String {
     bytes.as_ref().as_bytes().iter().map(|byte| char::from(*byte)).collect()
 }

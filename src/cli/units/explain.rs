@@ -1,7 +1,7 @@
-//! `woodward units explain`: which line of a unit comes from which key of the tree, and why.
+//! `woodward units explain`: shows the tree key and the rule behind each line of a unit.
 //!
-//! The tree is found through what the file says of itself (`SourcePath=`, `[X-Woodward]`), and how it was rendered
-//! through the manifest and the units beside it.
+//! The tree file is found through the unit's `SourcePath=` and `[X-Woodward]` section. The rendering options
+//! are recovered from the manifest and the tree's other units.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -52,7 +52,7 @@ pub struct Args {
     json: bool,
 }
 
-/// A line, for programs.
+/// One explained line in the `--json` output.
 #[derive(Serialize)]
 struct Row<'e> {
     section: &'e str,
@@ -67,7 +67,7 @@ struct Row<'e> {
     rule: Option<&'e str>,
 }
 
-/// Does it.
+/// Runs `woodward units explain`.
 pub fn run(args: &Args) -> Result<Code, Failure> {
     let graph = Named::one(&args.unit, args.user_scope).read()?;
     let loaded = &asked(&graph)?.loaded;
@@ -97,14 +97,14 @@ fn asked(graph: &UnitGraph) -> Result<&units::read::graph::Unit, Failure> {
     graph.units.iter().find(|unit| unit.asked).ok_or_else(nothing)
 }
 
-/// What the tree says of a unit.
+/// What the current tree file generates for a unit.
 struct OfTree {
     rendered: Option<units::Unit>,
     written: Vec<WrittenKey>,
     whole: bool,
 }
 
-/// Renders the tree of a unit as it was rendered for the unit.
+/// Renders the unit's tree again, with the options that the unit was generated with.
 fn found(args: &Args, loaded: &Loaded) -> Result<OfTree, Failure> {
     let name = &loaded.name.full;
     let value = |key| loaded.last("X-Woodward", key).map(|a| a.value.clone());
@@ -124,7 +124,7 @@ fn found(args: &Args, loaded: &Loaded) -> Result<OfTree, Failure> {
         .or_else(|| Some(owned?.source.clone()))
         .map(PathBuf::from);
     let Some(source) = source else {
-        return Err(cannot("it does not name its tree file").hint("--tree TREE"));
+        return Err(cannot("it does not name its tree file").hint("give the tree file with --tree TREE"));
     };
     let tree = args.tree.clone().unwrap_or_else(|| source.clone());
     let marks_of = |file: &str| Marked::read(&place.text(file));
@@ -160,19 +160,20 @@ fn found(args: &Args, loaded: &Loaded) -> Result<OfTree, Failure> {
     Ok(OfTree { rendered, written: reading.said, whole: manifest::is_whole(&place.text(&file)) })
 }
 
-/// What was in front of the name of the unit of a path; auxiliary units have something behind it, too.
+/// Recovers the `--prefix` from a unit's name and its child's path. The name of an auxiliary unit also has a
+/// suffix.
 fn prefix(stem: &str, path: &str) -> String {
     let own = names::stem("", path);
-    // The last one counts: the prefix may have the same name in it, as that of `acs2-acs`.
+    // Use the last match, because the prefix may contain the tree's name, as in `acs2-acs`.
     let before = stem.strip_suffix(&*own).or_else(|| Some(&stem[..stem.rfind(&format!("{own}-"))?]));
     before.unwrap_or_default().to_owned()
 }
 
-/// What a file of the tree says about how it was made.
+/// The rendering options that can be recovered from one generated file.
 struct Marked {
-    /// It is supervised: its path, and why.
+    /// For a supervised unit, the subtree's path and the reason why it is supervised.
     chosen: Option<(String, String)>,
-    /// Where `woodward` lies, if it starts it.
+    /// The path of the `woodward` binary, if the unit runs it.
     program: Option<PathBuf>,
 }
 
@@ -190,7 +191,7 @@ impl Marked {
     }
 }
 
-/// Where the tree says what a line comes from.
+/// Returns the `file:line` of the tree key behind a unit line, or `default` if the key has its default value.
 fn place(why: &Why, written: &[WrittenKey]) -> Option<String> {
     let below = format!("{}.", why.key);
     let mut of_it = written.iter().filter(|written| written.path == why.path && !why.key.is_empty());
@@ -223,7 +224,7 @@ fn text(lines: &[Explained], written: &[WrittenKey]) -> String {
     out
 }
 
-/// Where a line comes from, in words.
+/// Describes where a line comes from.
 fn words(line: &Explained, written: &[WrittenKey]) -> String {
     let of = |why: &Why| {
         let key = if why.key.is_empty() { why.path.clone() } else { format!("{} of {}", why.key, why.path) };
@@ -233,10 +234,10 @@ fn words(line: &Explained, written: &[WrittenKey]) -> String {
     match &line.origin {
         Origin::Tree(why) => of(why),
         Origin::Mark => "identifies the tree that owns this file".to_owned(),
-        Origin::DropIn => format!("manual: line {} of a drop-in", line.line),
-        Origin::Hand => format!("manual: line {} was changed after the file was generated", line.line),
-        Origin::Former => "from an earlier tree or other flags; regenerating would change it".to_owned(),
-        Origin::Missing(why) => format!("not in the file; {}", of(why)),
+        Origin::DropIn => format!("set manually in line {} of a drop-in", line.line),
+        Origin::Hand => format!("line {} was edited manually after the file was generated", line.line),
+        Origin::Former => "out of date: the tree file or the flags have changed since this line was generated".to_owned(),
+        Origin::Missing(why) => format!("missing from the file, but the tree generates it; {}", of(why)),
     }
 }
 

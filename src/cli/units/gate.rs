@@ -1,17 +1,18 @@
-//! What native units ask woodward, hidden: the lines that [`crate::units::native`] writes call it.
+//! Admission of native units: the hidden commands that the lines written by [`crate::units::native`] call.
 //!
-//! | line of a unit | verb | what it does |
+//! | unit line | command | effect |
 //! |---|---|---|
-//! | `ExecCondition=` of a child | `admit` | 0: it starts, perhaps after a back-off; 1: it does not; 255: it has failed |
-//! | `ExecStartPost=` | `up` | notes that it has been ready |
-//! | `ExecStopPost=` | `failed` | a first start that failed takes back the others |
-//! | `ExecStopPost=` | `ended` | a final end that ends more |
-//! | `ExecStopPost=` of an anchor | `close` | stops what is left below a supervisor that has given up |
+//! | `ExecCondition=` of a child | `admit` | Exits 0 to start (after any backoff), 1 to skip, 255 to fail. |
+//! | `ExecStartPost=` | `up` | Records that the unit became ready. |
+//! | `ExecStopPost=` | `failed` | Makes the supervisor give up if a first start failed. |
+//! | `ExecStopPost=` | `ended` | Stops the supervisor or the tree after a final exit. |
+//! | `ExecStopPost=` of an anchor | `close` | Stops the units left below a supervisor that gave up. |
 //!
-//! The decisions are those of [`Account`], which lies in the runtime directory of the anchor. Here it is opened, what
-//! systemd knows is asked of `systemctl`, and what was decided is done. A unit that is down after one crash too many shall
-//! be *failed* and not be restarted, which systemd allows in one way: it is stopped while it is being started, and says
-//! then that it failed.
+//! The decisions are made by [`Account`], the supervisor's restart budget, which is stored in the anchor's
+//! runtime directory. This module loads it, queries `systemctl` and carries out the decisions.
+//!
+//! A unit that exceeds its restart limit must end up *failed* without being restarted. systemd allows this in
+//! only one way: the unit is stopped while it is starting, and then reports a failure.
 #![allow(clippy::disallowed_methods, reason = "asks systemctl, and waits for it")]
 
 use std::cmp::Reverse;
@@ -37,21 +38,21 @@ use crate::os::sidecar::Manager;
 use crate::report::{say, say_as_it_is};
 use crate::units::native::gate::GAVE_UP;
 
-/// Where every system has it: the `PATH` here is that of a service.
+/// Tools are called by their absolute paths, because `PATH` here is the service's.
 const SYSTEMCTL: &str = "/usr/bin/systemctl";
 const SYSTEMD_RUN: &str = "/usr/bin/systemd-run";
-/// The name of the account in its directory, and of the reason why a supervisor has given up.
+/// The files in a supervisor's state directory: its restart budget, and the reason why it gave up.
 const ACCOUNT: &str = "account";
 const WHY: &str = "why";
-/// Exit statuses of `ExecCondition=`: 1 to 254 leave a unit as it was, 255 is a failure.
+/// Exit statuses of `ExecCondition=`: 1 to 254 skip the start, and 255 fails the unit.
 const SKIPPED: u8 = 1;
 const FAILED: u8 = 255;
-/// Longer than a unit that is to be stopped waits for that.
+/// The longest wait for the stop that fails a unit. The stop normally arrives much sooner.
 const TIMEOUT: Duration = Duration::from_secs(600);
-/// Added to what systemd is told to wait.
+/// The margin added to each extension of systemd's start timeout.
 const EXTRA_TIME: Duration = Duration::from_secs(10);
 
-// No text for the command line: each verb has its own.
+// No doc comment here, because each subcommand has its own help text.
 #[derive(clap::Args)]
 pub struct Args {
     /// State directory of the unit's supervisor
@@ -62,7 +63,7 @@ pub struct Args {
     words: Vec<String>,
 }
 
-/// `admit`: whether a unit starts, and when.
+/// Runs `units admit`: decides whether a unit may start, and waits for its backoff.
 pub fn admit(args: &Args) -> ExitCode {
     let Some((unit, words)) = args.words.split_first() else { return ExitCode::from(FAILED) };
     let signals = signals();
@@ -90,7 +91,8 @@ pub fn admit(args: &Args) -> ExitCode {
         if answer == Answer::Skip {
             return ExitCode::from(SKIPPED);
         }
-        // While nothing can be noted (/run is full) every start is the first one, and only systemd knows better.
+        // While the budget cannot be saved (/run is full), every start looks like the first, so use systemd's
+        // restart count.
         let restarts = if noted { 0 } else { supervisor.property_of(unit, "NRestarts").parse().unwrap_or(0) };
         let until = if restarts == 0 { now } else { now + terms.pause(unit, restarts) };
         return wait(until, restarts, signals.as_ref());
@@ -104,9 +106,9 @@ pub fn admit(args: &Args) -> ExitCode {
     with.extend(stopped);
     let tries = book.account.tries(unit);
     book.save();
-    // Others ask for it now.
+    // Release the lock, because the units started below need it too.
     drop(book);
-    // Who starts before this one is waited for, the others wait for this one.
+    // Wait for the units that are ordered before this one. The others will wait for this one.
     let after = looks.get(unit).map(|look| &*look.after).unwrap_or_default();
     let (before, behind): (Vec<&String>, Vec<&String>) = with.iter().partition(|other| after.contains(other));
     supervisor.systemctl(&["start", "--no-block"], &behind);
@@ -133,7 +135,8 @@ pub fn admit(args: &Args) -> ExitCode {
     }
 }
 
-/// `up`: a unit has been ready, and perhaps its supervisor with it.
+/// Runs `units up`: records that a unit became ready. If that completes its supervisor's startup, records
+/// that one level up, and so on.
 pub fn up(args: &Args) -> ExitCode {
     let mut supervisor = Supervisor::at(&args.state);
     let mut unit = args.words.first().cloned().unwrap_or_default();
@@ -152,7 +155,8 @@ pub fn up(args: &Args) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// `failed`: a unit that has never been ready ends; all above that have not come up with it have failed.
+/// Runs `units failed`: if a unit fails before it was ever ready, fails each supervisor above it that is
+/// still in its first start.
 pub fn failed(args: &Args) -> ExitCode {
     let result = variable("SERVICE_RESULT");
     let Some((unit, above)) = args.words.split_first() else { return ExitCode::SUCCESS };
@@ -160,7 +164,7 @@ pub fn failed(args: &Args) -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let mut top = Supervisor::at(&args.state);
-    // One that is not in the account was let in while nothing could be noted: whether it has been ready is not known either.
+    // A unit missing from the budget was admitted while nothing could be saved, so it may have been ready.
     let first = |account: &Account| !account.was_up(unit) && account.names().any(|name| name == unit);
     match top.open() {
         Some(book) if first(&book.account) && !book.account.over => {}
@@ -177,11 +181,11 @@ pub fn failed(args: &Args) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// `ended`: the end of a unit, if it is final, is that of its supervisor or of the tree.
+/// Runs `units ended`: stops the supervisor, or the whole tree, if the unit exited and will not be restarted.
 pub fn ended(args: &Args) -> ExitCode {
     let supervisor = Supervisor::at(&args.state);
     let Some((unit, words)) = args.words.split_first() else { return ExitCode::SUCCESS };
-    // Who is stopped or restarted by systemd has a job meanwhile.
+    // A unit that systemd is stopping or restarting has a job, so it did not exit on its own.
     if !["", "0"].contains(&&*supervisor.property_of(unit, "Job")) {
         return ExitCode::SUCCESS;
     }
@@ -203,7 +207,8 @@ pub fn ended(args: &Args) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// `close`: the last thing an anchor does.
+/// Runs `units close`, the anchor's last command: stops the remaining children of a supervisor that is
+/// shutting itself down, and schedules any retry or reboot.
 pub fn close(args: &Args) -> ExitCode {
     let supervisor = Supervisor::at(&args.state);
     let Some(book) = supervisor.open() else { return ExitCode::SUCCESS };
@@ -236,21 +241,21 @@ pub fn close(args: &Args) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// A supervisor, as its account and its anchor.
+/// A supervisor, identified by its state directory and its anchor unit.
 struct Supervisor {
     state: PathBuf,
     unit: String,
     user: bool,
 }
 
-/// An account, which nobody else looks at meanwhile.
+/// A supervisor's restart budget, with an exclusive lock on its file.
 struct Book {
     file: File,
     account: Account,
 }
 
 impl Supervisor {
-    /// Whose account lies there: the directory has the name of the anchor.
+    /// Returns the supervisor that owns this state directory, which is named after its anchor.
     fn at(state: &Path) -> Supervisor {
         let stem = state.file_name().unwrap_or_default().to_string_lossy().replace('+', "\\");
         Supervisor {
@@ -260,14 +265,15 @@ impl Supervisor {
         }
     }
 
-    /// The one above; `None`: it is the root.
+    /// Returns the parent supervisor, or `None` for the root.
     fn above(&self) -> Option<Supervisor> {
         let above = self.property_of(&self.unit, "Requisite");
         let stem = above.split_whitespace().find_map(|name| name.strip_suffix(".service"))?.to_owned();
         Some(Supervisor::at(&self.state.with_file_name(stem.replace('\\', "+"))))
     }
 
-    /// Its account; `None`: it is down.
+    /// Locks and reads the restart budget. Returns `None` if the supervisor is down or the file cannot be
+    /// read.
     fn open(&self) -> Option<Book> {
         let path = self.state.join(ACCOUNT);
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
@@ -295,7 +301,8 @@ impl Supervisor {
         }
     }
 
-    /// Nothing below it starts any more; whether that is new.
+    /// Marks the supervisor as closing, so that nothing below it starts any more. Returns `true` if this call
+    /// marked it.
     fn end(&self) -> bool {
         let Some(mut book) = self.open() else { return false };
         let new = !std::mem::replace(&mut book.account.closing, true);
@@ -304,7 +311,8 @@ impl Supervisor {
         new
     }
 
-    /// Its anchor ends; what is left below is stopped by that one's `close`.
+    /// Records the reason and kills the anchor. The anchor's `close` command then stops the remaining
+    /// children.
     fn give_up(&self, why: &str) {
         say(format_args!("{} gives up: {why}", self.unit));
         if !self.end() {
@@ -313,13 +321,14 @@ impl Supervisor {
         if let Err(error) = fs::write(self.state.join(WHY), why) {
             say(format_args!("cannot record the reason: {error}"));
         }
-        // To a transient supervisor it is a normal exit, as in OTP: it is not restarted.
+        // As in OTP, giving up is a normal exit for a transient supervisor, so it is not restarted.
         let calm = self.property_of(&self.unit, "Restart") == "on-failure";
         let signal = format!("--signal={}", if calm { "SIGTERM" } else { GAVE_UP });
         self.systemctl(&["kill", "--kill-whom=main", &signal], &[&self.unit]);
     }
 
-    /// Starts a unit after this time, unless the one above is stopped before.
+    /// Starts `unit` after the delay with a transient timer. Stopping the unit's supervisor cancels the
+    /// timer.
     fn again(&self, unit: &str, after: Option<Duration>) {
         let Some(after) = after else { return };
         let above =
@@ -332,7 +341,8 @@ impl Supervisor {
         self.run(&mut command);
     }
 
-    /// Writes down which instances systemd will restart with the supervisor: they are started by hand alone.
+    /// Records the pool instances that systemd will restart along with the supervisor. Those starts must be
+    /// skipped, because instances are only started manually.
     fn remember(&self, started: &[String]) {
         let comes = |unit: &&String| {
             let state = self.property_of(unit, "ActiveState");
@@ -347,12 +357,12 @@ impl Supervisor {
         }
     }
 
-    /// Whether a unit comes back with its supervisor though it shall not, once.
+    /// Returns whether this start of `unit` must be skipped, and removes the unit from the skip list.
     fn comes_back(&self, unit: &str) -> bool {
         let Ok(text) = fs::read_to_string(self.back()) else { return false };
         let left: String =
             text.lines().filter(|line| *line != unit).map(|line| format!("{line}\n")).collect();
-        // What cannot be written is asked about again.
+        // If the list cannot be updated, the entry is simply found again at the next start.
         let _ = if left.is_empty() { fs::remove_file(self.back()) } else { fs::write(self.back(), &left) };
         left != text
     }
@@ -362,7 +372,7 @@ impl Supervisor {
         self.state.with_file_name(format!("{name}.back"))
     }
 
-    /// What systemd knows of these.
+    /// Queries systemd for the state of these units.
     fn look<'n>(&self, units: impl Iterator<Item = &'n str>) -> BTreeMap<String, Look> {
         let units: Vec<&str> = units.collect();
         if units.is_empty() {
@@ -372,8 +382,8 @@ impl Supervisor {
         text.split("\n\n").filter_map(look).collect()
     }
 
-    /// In the order in which they stop. Each has a job of its own: one that came first by name would be down before the
-    /// job of the next is there for it to wait for.
+    /// Sorts units into stop order. systemctl enqueues a separate job for each, so a unit listed too early
+    /// would stop before the job that it should wait for exists.
     fn last_first<'n>(&self, units: &'n BTreeSet<String>) -> Vec<&'n String> {
         let looks = self.look(units.iter().map(String::as_str));
         let behind = |unit: &&String| {
@@ -385,7 +395,7 @@ impl Supervisor {
         units
     }
 
-    /// One property of one unit.
+    /// Returns the value of one property of a unit.
     fn property_of(&self, unit: &str, property: &str) -> String {
         let text = self.show(&[unit], &[property]);
         text.trim().split_once('=').map(|(_, value)| value.to_owned()).unwrap_or_default()
@@ -406,7 +416,8 @@ impl Supervisor {
         }
     }
 
-    /// What it prints. A failure is told: there is nobody who could do more.
+    /// Runs a command and returns its standard output. A failure is only logged, because no caller could
+    /// recover from it.
     fn run(&self, command: &mut Command) -> String {
         let runtime = std::env::var_os("XDG_RUNTIME_DIR");
         let environment = runtime.filter(|_| self.user).map(|dir| ("XDG_RUNTIME_DIR", dir));
@@ -430,13 +441,14 @@ impl Supervisor {
 }
 
 impl Book {
-    /// Whether it could be written. If there is no room for it, what was there before stays.
+    /// Writes the budget and returns whether that succeeded. If the file system is full, the old content is
+    /// kept.
     fn save(&mut self) -> bool {
         let text = self.account.to_string();
         let length = text.len() as u64;
         let room = match posix_fallocate(&self.file, 0, length.cast_signed()) {
             Err(Errno::ENOSPC) => Err(Errno::ENOSPC.into()),
-            // Where room cannot be asked for, writing shows whether it is there.
+            // Where preallocation is not supported, the write itself shows whether there is space.
             _ => Ok(()),
         };
         let written = room
@@ -450,7 +462,7 @@ impl Book {
     }
 }
 
-/// Properties that a [`Look`] is made of.
+/// The unit properties needed to build a [`Look`].
 const LOOKED_AT: &[&str] = &[
     "Id",
     "NRestarts",
@@ -466,7 +478,7 @@ const LOOKED_AT: &[&str] = &[
     "ExecMainExitTimestampMonotonic",
 ];
 
-/// A unit as `systemctl show` tells it.
+/// Parses the `systemctl show` output for one unit into its name and state.
 fn look(text: &str) -> Option<(String, Look)> {
     let properties: BTreeMap<&str, &str> = text.lines().filter_map(|line| line.split_once('=')).collect();
     let value = |key: &str| properties.get(key).copied().unwrap_or_default();
@@ -474,7 +486,8 @@ fn look(text: &str) -> Option<(String, Look)> {
     let micros = |key: &str| value(key).parse::<u64>().unwrap_or_default();
     let time = |key: &str| Time(micros(key) / 1000);
     let lives = !matches!(value("ActiveState"), "inactive" | "failed");
-    // Who was asked to stop is no longer ready before its process ends; else it is the other way round.
+    // A stopped unit leaves the active state before its process exits. If it exits on its own, the order is
+    // reversed.
     let (exited, left) = (micros("ExecMainExitTimestampMonotonic"), micros("ActiveExitTimestampMonotonic"));
     let by_itself = value("RemainAfterExit") != "yes" && exited > 0 && exited <= left;
     let look = Look {
@@ -495,7 +508,8 @@ fn look(text: &str) -> Option<(String, Look)> {
     Some((properties.get("Id")?.to_string(), look))
 }
 
-/// The first word that fits an end decides; without any every end is final.
+/// Returns whether the exit `end` is final, that is, not followed by a restart. The first matching pattern
+/// decides. Without any patterns, every exit is final.
 fn is_final(words: &[String], end: &str) -> bool {
     let parts: Vec<&str> = end.split(':').collect();
     let fits = |pattern: &str| {
@@ -511,16 +525,17 @@ fn variable(name: &str) -> String {
     std::env::var(name).unwrap_or_default()
 }
 
-/// Signals are not obeyed but told: whoever waits says how it ends.
+/// Blocks all signals and returns a descriptor that reports them, so that a signal ends a wait and this
+/// process still chooses its exit status.
 fn signals() -> Option<SignalFd> {
     let mut signals = SigSet::all();
-    // Each systemctl that ends sends one.
+    // SIGCHLD arrives whenever a systemctl call exits, and must not end a wait.
     signals.remove(Signal::SIGCHLD);
     signals.thread_block().ok()?;
     SignalFd::with_flags(&signals, SfdFlags::SFD_CLOEXEC).ok()
 }
 
-/// Returns when a signal has come or the time is over.
+/// Sleeps until the time has passed or a signal arrives.
 fn pass(time: Duration, signals: Option<&SignalFd>) {
     let end = clock::now() + time;
     loop {
@@ -534,7 +549,7 @@ fn pass(time: Duration, signals: Option<&SignalFd>) {
     }
 }
 
-/// Waits for a restart; a stop meanwhile is no failure.
+/// Waits out the backoff before a restart. Being stopped during the wait is not a failure.
 fn wait(until: Time, tries: u32, signals: Option<&SignalFd>) -> ExitCode {
     let left = until.since(clock::now());
     if left.is_zero() {
@@ -546,18 +561,18 @@ fn wait(until: Time, tries: u32, signals: Option<&SignalFd>) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Waits to be stopped, and says then that the unit has failed.
+/// Waits until the unit is stopped, then returns the status that marks it as failed.
 fn fail(signals: Option<&SignalFd>) -> ExitCode {
     tell(TIMEOUT, "");
     pass(TIMEOUT, signals);
     ExitCode::from(FAILED)
 }
 
-/// systemd waits so long, and shows this.
+/// Extends systemd's start timeout by `time` and sets the unit's status text.
 fn tell(time: Duration, status: &str) {
     if let Some(manager) = Manager::find() {
         let text = format!("EXTEND_TIMEOUT_USEC={}\nSTATUS={status}", (time + EXTRA_TIME).as_micros());
-        // Without it the unit's own time for starting holds.
+        // If this fails, the unit's own start timeout applies.
         let _ = manager.tell(&text).and_then(|()| manager.understood());
     }
 }

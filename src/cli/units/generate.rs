@@ -1,4 +1,4 @@
-//! `woodward units generate`: a tree as units, in a directory or on standard output.
+//! `woodward units generate`: writes a tree's units to a directory or to standard output.
 
 use std::path::PathBuf;
 
@@ -35,7 +35,7 @@ pub struct Args {
     json: bool,
 }
 
-/// Does it.
+/// Runs `woodward units generate`.
 pub fn run(args: &Args) -> Result<Code, Failure> {
     let rendered = args.asked.render()?;
     let mut report = Report::of(&rendered);
@@ -71,7 +71,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     agreed.map(|()| Code::Done)
 }
 
-/// With `--strict`: nothing but what means the same.
+/// Returns the error for `--strict` if the units have deviations that were not accepted.
 pub fn refused(rendered: &Rendered, strict: bool) -> Option<Failure> {
     let unaccepted = rendered.rendering.unaccepted(&rendered.options);
     let mut names: Vec<&str> = unaccepted.map(|deviates| deviates.deviation.name()).collect();

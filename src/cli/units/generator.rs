@@ -1,9 +1,12 @@
-//! woodward as a generator of systemd (`systemd.generator(7)`): called as `woodward-generator` with the directories for
-//! units of normal, early and late priority, at boot and at each `daemon-reload`.
+//! woodward as a systemd generator (`systemd.generator(7)`). systemd calls it as `woodward-generator` at boot
+//! and at each `daemon-reload`, with the directories for units of normal, early and late priority.
 //!
-//! Each tree of the setting `trees` becomes units in the normal directory, as `units generate` would make them, and is
-//! started with the host. Units in /etc go before them, by name. It talks to nobody: systemd waits for it. A tree that
-//! cannot be read is told, and the others are made; one that already runs under `woodward.service` is left to that.
+//! * Each tree in the `trees` setting is rendered into the normal directory, as by `units generate`, and
+//!   starts at boot.
+//! * Units of the same name in /etc take precedence.
+//! * The generator contacts no service, because systemd is waiting for it.
+//! * A tree that cannot be read is reported, and the others are still generated.
+//! * A tree that already runs under `woodward.service` is skipped.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -24,7 +27,7 @@ use crate::tree::{self};
 use crate::units::manifest::{self, File};
 use crate::units::{self, Mode, Options, Rendering, Scope, Section};
 
-/// The name it is called by.
+/// The program name under which woodward acts as a generator.
 pub const NAME: &str = "woodward-generator";
 
 /// Generate units for all installed trees (run by systemd)
@@ -41,7 +44,8 @@ pub struct Args {
     pub late: Option<PathBuf>,
 }
 
-/// Does it. 1 if there is a tree without units: systemd notes that, and goes on.
+/// Runs the generator. Exits 1 if the units of some tree could not be generated; systemd logs that and
+/// continues.
 pub fn run(args: &Args) -> ExitCode {
     let settings = settings::load(&[]).map(|loaded| loaded.settings).unwrap_or_else(|_| {
         tell("cannot read the settings; run woodward settings for details");
@@ -82,7 +86,7 @@ pub fn run(args: &Args) -> ExitCode {
     code.into()
 }
 
-/// The units of one tree, all or none; their names.
+/// Writes either all units of one tree or none, and returns their names.
 fn make(tree: &Path, options: &Options, dir: &Path, taken: &BTreeSet<String>) -> Result<Vec<String>, String> {
     let here = tree::Options::of_this_process();
     let reading = tree::Options { host: here.host, ..tree::Options::default() };
@@ -122,7 +126,7 @@ fn write(dir: &Path, file: &File) -> io::Result<()> {
     out.write_all(file.text.as_bytes())
 }
 
-/// What `systemctl enable` would do.
+/// Creates the `.wants` links that `systemctl enable` would create.
 fn link(dir: &Path, rendering: &Rendering) -> io::Result<()> {
     for unit in &rendering.units {
         for target in unit.values(Section::Install, "WantedBy") {
@@ -141,11 +145,11 @@ fn is_enabled(unit: &str) -> bool {
     Path::new("/etc/systemd/system/multi-user.target.wants").join(unit).is_symlink()
 }
 
-/// To the log of the kernel, which is there before all others, and to standard error.
+/// Logs to standard error and to the kernel log, which is available before any other log.
 fn tell(text: &str) {
     say(text);
     if let Ok(mut log) = fs::OpenOptions::new().write(true).open("/dev/kmsg") {
-        // There is nobody left to tell that it cannot be told.
+        // There is nowhere left to report a failure to log.
         drop(writeln!(log, "<3>{NAME}[{}]: {text}", std::process::id()));
     }
 }

@@ -1,4 +1,5 @@
-//! `woodward units import`: existing units into a tree, with what they really do and what was not carried over.
+//! `woodward units import`: converts existing units to a tree, and reports how they behave and what was not
+//! carried over.
 
 mod host;
 
@@ -29,7 +30,7 @@ pub struct Args {
     id: Option<String>,
 }
 
-/// Does it.
+/// Runs `woodward units import`.
 pub fn run(args: &Args) -> Result<Code, Failure> {
     let mut graph = args.named.read()?;
     graph.host = host::read(args.named.scope());
@@ -54,8 +55,9 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     Ok(if imported.left.is_empty() { Code::Done } else { Code::Failed })
 }
 
-/// A tree with an error is not written, but for a command that a person has to write. What others than systemd may read
-/// differently in a file with variables is said.
+/// Validates the generated tree, so that an invalid one is never written. Placeholders for commands that the
+/// operator must write are allowed. Returns notes on environment file lines that woodward may read
+/// differently from systemd.
 fn check(text: &str) -> Result<String, Failure> {
     let unwritten = format!("command = {UNWRITTEN}");
     let text = text.replace(&unwritten, "command = [\"/bin/true\"]");
@@ -77,12 +79,12 @@ fn check(text: &str) -> Result<String, Failure> {
     }
 }
 
-/// For people.
+/// Formats the import report.
 fn findings(imported: &Imported) -> String {
     let mut out = String::new();
     for found in &imported.found {
         let units = found.units.join(", ");
-        let exact = if found.exact { "" } else { ", nearly" };
+        let exact = if found.exact { "" } else { " (approximately)" };
         out += &format!("{}{exact}: {units}\n  {}\n", found.strategy, found.text.replace('\n', "\n  "));
     }
     for finding in &imported.pitfalls {
@@ -94,7 +96,7 @@ fn findings(imported: &Imported) -> String {
     for left in &imported.left {
         let place = left.place.as_ref();
         let place = place.map_or(left.unit.clone(), |p| format!("{}:{}:{}", p.file, p.line, p.column));
-        out += &format!("{place}: left: {}={}: {}\n", left.key, left.value, left.why);
+        out += &format!("{place}: not imported: {}={}: {}\n", left.key, left.value, left.why);
     }
     let unwritten = imported.text.matches(&format!("command = {UNWRITTEN}")).count();
     if unwritten > 0 {

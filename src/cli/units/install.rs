@@ -1,4 +1,5 @@
-//! `woodward units install`: the units of a tree where systemd looks for them, enabled as this host wants it.
+//! `woodward units install`: writes a tree's units to systemd's unit directory and enables them according to
+//! the host's presets.
 
 use std::path::{Path, PathBuf};
 
@@ -39,7 +40,7 @@ pub struct Args {
     json: bool,
 }
 
-/// Does it.
+/// Runs `woodward units install`.
 pub fn run(args: &Args) -> Result<Code, Failure> {
     let _wait = Wait::for_systemd("install the units", &args.timeout);
     let rendered = args.asked.render()?;
@@ -73,7 +74,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     agreed(&dir, &steps, args.force)?;
     report.files(&dir, &steps);
     let going = steps.iter().filter(|step| step.what == What::Removed).map(|step| step.name.as_str());
-    // A slice is a group of processes, not one: it is there as long as one of them is.
+    // Slices are not stopped: a slice has no process of its own, and exists as long as it contains any.
     let going: Vec<&str> = going.filter(|name| !name.ends_with(".slice")).collect();
     let ends = ending(&place, &steps);
     let after = place.manifest().clone().with(tree, &rendered.options, &files);
@@ -88,7 +89,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     })?;
     report.done();
     preset(&manager, &[], &fresh)?;
-    // What a person has enabled since the last try stays so.
+    // A unit that an operator has enabled since the interrupted install stays enabled.
     preset(&manager, &["--preset-mode=enable-only"], &unset.iter().map(String::as_str).collect::<Vec<_>>())?;
     place.note(place.manifest().clone().with_unset(tree, Vec::new()))?;
     manager.reload()?;
@@ -96,7 +97,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         report.tell(&rendered, false)?;
     }
     let started = if args.now { manager.tell(&["start"], entries.iter().copied()).map(drop) } else { Ok(()) };
-    // Standard output comes last: nothing is left to do if nobody reads it.
+    // Write to standard output last, so that no work is left undone if the pipe is closed.
     if args.json {
         report.tell(&rendered, true)?;
     }
@@ -111,8 +112,8 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     Ok(Code::Done)
 }
 
-/// Refuses names that somebody else has, a package mostly: its unit would no longer count, and its process would be taken
-/// for one of the tree.
+/// Fails if a new unit would shadow another unit of the same name, usually one from a package. That unit
+/// would be ignored, and its process would be mistaken for a service of the tree.
 pub fn free(rendered: &Rendered, root: Option<&Path>, dir: &Path, steps: &[Step]) -> Result<(), Failure> {
     let new = steps.iter().filter(|step| step.what == What::New).map(|step| step.name.as_str());
     let tree = &rendered.plan.tree.id;
@@ -129,20 +130,21 @@ pub fn free(rendered: &Rendered, root: Option<&Path>, dir: &Path, steps: &[Step]
     Err(Failure::new(Code::Failed, lines.join("\n")).hint(hint))
 }
 
-/// Units that go and could start with the host: links to them would stay.
+/// Returns the removed units that have an `[Install]` section. They must be disabled, or their links would
+/// remain.
 pub fn ending<'s>(place: &Place, steps: &'s [Step]) -> Vec<&'s str> {
     let going = steps.iter().filter(|step| step.what == What::Removed).map(|step| step.name.as_str());
     going.filter(|name| place.is_entry(name)).collect()
 }
 
-/// Has those of these units start with the host that its presets say it of.
+/// Applies the host's presets to these units. `how` holds extra flags for `systemctl preset`.
 fn preset(manager: &Manager, how: &[&str], units: &[&str]) -> Result<(), Failure> {
     let no_reload: &[&str] = if manager.runs() { &["--no-reload"] } else { &[] };
     let words = [&["preset"], how, no_reload].concat();
     if units.is_empty() { Ok(()) } else { manager.tell(&words, units.iter().copied()).map(drop) }
 }
 
-/// It is started with the host, and all others by it.
+/// Returns whether the unit can be enabled to start at boot. Such a unit starts all the others.
 fn is_entry(unit: &Unit) -> bool {
     unit.lines.iter().any(|line| line.section == Section::Install)
 }
@@ -151,7 +153,7 @@ fn is_new(steps: &[Step], name: &str) -> bool {
     steps.iter().any(|step| step.name == name && step.what == What::New)
 }
 
-/// Stops units that are going, by their own rules and without those that would go with them.
+/// Stops removed units by their own rules, without propagating the stop to other units.
 fn stop_alone(manager: &Manager, units: &[&str]) -> Result<(), Failure> {
     if units.is_empty() || !manager.runs() {
         return Ok(());
@@ -160,11 +162,11 @@ fn stop_alone(manager: &Manager, units: &[&str]) -> Result<(), Failure> {
     manager.tell(&["stop", "--job-mode=ignore-dependencies"], units.iter().map(String::as_str)).map(drop)
 }
 
-/// A line for each unit that is started with the host.
+/// Formats one line per unit, stating whether it is enabled and running.
 fn outcome(manager: &Manager, entries: &[&str]) -> String {
     let mut out = String::new();
     for unit in entries {
-        // Both end with 1 where the answer is no.
+        // Both `is-enabled` and `is-active` answer "no" with a nonzero exit status.
         let enabled = manager.tell(&["is-enabled"], [*unit]).is_ok();
         let enabled = if enabled { "enabled" } else { "not enabled; use systemctl enable or a preset" };
         let active = manager.runs() && manager.tell(&["is-active"], [*unit]).is_ok();

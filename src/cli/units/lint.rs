@@ -1,4 +1,4 @@
-//! `woodward units lint`: what is wrong with units although systemd takes them.
+//! `woodward units lint`: reports mistakes in units, including those that systemd accepts.
 
 mod verify;
 
@@ -32,7 +32,7 @@ pub struct Args {
     pitfalls: bool,
 }
 
-/// A finding, for programs.
+/// One finding in the `--json` output.
 #[derive(Serialize)]
 struct Row<'f> {
     unit: &'f str,
@@ -46,7 +46,7 @@ struct Row<'f> {
     text: Option<String>,
 }
 
-/// Does it.
+/// Runs `woodward units lint`.
 pub fn run(args: &Args) -> Result<Code, Failure> {
     if args.pitfalls {
         report::print(&pitfalls());
@@ -79,7 +79,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     Ok(if bad { Code::Config } else { Code::Done })
 }
 
-/// `1 error, 2 warnings`.
+/// Counts the findings by level, as in `1 error, 2 warnings`.
 pub fn summary(found: &[Finding]) -> String {
     let levels = [Level::Error, Level::Warning, Level::Note].map(|level| {
         let n = found.iter().filter(|finding| finding.pitfall.level == level).count();

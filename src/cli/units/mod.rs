@@ -1,9 +1,11 @@
-//! `woodward units`: trees as systemd units. What units say is made in [`crate::units`], from a plan; here are the
-//! files, `systemctl`, and what people are told.
+//! The `woodward units` commands, which convert trees to systemd units and back.
+//!
+//! [`crate::units`] renders a plan as unit text. This module writes the files, calls `systemctl` and prints
+//! the reports.
 //!
 //! ```text
-//! TREE, flags ─ asked ─ Plan, Options ─ units::generate ─ texts ─┬─ a directory: generate, check, diff
-//!                                                               └─ systemctl:   install, remove
+//! TREE, flags ─ Plan, Options ─ units::generate ─ unit text ─┬─ a directory: generate, check, diff
+//!                                                            └─ systemctl:   install, remove
 //! ```
 
 mod apply;
@@ -76,7 +78,7 @@ enum Verb {
     Close(gate::Args),
 }
 
-/// Does it.
+/// Runs the selected `units` subcommand.
 pub fn run(args: Args) -> ExitCode {
     report::end(match args.verb {
         Verb::Generate(args) => generate::run(&args),

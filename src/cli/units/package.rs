@@ -1,13 +1,13 @@
-//! `woodward units package`: a tree as a package of the distribution. Installed, its services run; upgraded, what has
-//! changed restarts; removed, nothing of it is left.
+//! `woodward units package`: builds a distribution package from a tree. Installing it starts the services,
+//! upgrading it restarts those that changed, and removing it leaves nothing behind.
 //!
 //! ```text
-//! /usr/lib/systemd/system/     its units
-//! /usr/share/NAME/             the tree file, its layers, what it includes, and what it names below its directory
+//! /usr/lib/systemd/system/     the units
+//! /usr/share/NAME/             the tree file, its layers and includes, and the files it uses from its directory
 //! ```
 //!
-//! What else its services execute is needed from other packages. `units/package/pack` makes the package, as it makes
-//! woodward's own; the scripts that it runs on the host are in `units/package/tree`.
+//! Other programs that the services execute become package dependencies. The script `units/package/pack`
+//! builds the package, as it does woodward's own. The maintainer scripts are in `units/package/tree`.
 #![allow(
     clippy::disallowed_methods,
     reason = "a verb in the foreground waits for the tools of the distribution"
@@ -37,7 +37,7 @@ const SCRIPTS: [(&str, &str); 4] = [
     ("prerm", include_str!("../../../units/package/tree/prerm")),
     ("postrm", include_str!("../../../units/package/tree/postrm")),
 ];
-/// Where the packages of woodward have the program.
+/// The path at which woodward's own packages install the binary.
 const PROGRAM: &str = "/usr/bin/woodward";
 const UNITS: &str = "usr/lib/systemd/system";
 
@@ -75,7 +75,7 @@ pub struct Args {
     needs: Vec<String>,
 }
 
-/// Does it.
+/// Runs `woodward units package`.
 pub fn run(mut args: Args) -> Result<Code, Failure> {
     if args.asked.user_scope {
         return Err(Failure::usage(
@@ -150,13 +150,13 @@ pub fn run(mut args: Args) -> Result<Code, Failure> {
         fs::write(about.join(file), text).map_err(cannot)?;
     }
     let (code, files) = pack(if args.deb { "deb" } else { "rpm" }, &root, &about, &args.output)?;
-    // Before standard output, which ends the program if nobody reads it.
+    // Clean up before printing, because a closed standard output terminates the program.
     drop(work);
     report::print(&files);
     Ok(code)
 }
 
-/// Makes directories that everybody may enter where they will be, whatever the umask of whoever makes them here.
+/// Creates the directories of `below` with mode 0755, regardless of the caller's umask.
 fn directories(root: &Path, below: &Path) -> std::io::Result<()> {
     fs::create_dir_all(root.join(below))?;
     below.ancestors().try_for_each(|path| {
@@ -164,31 +164,32 @@ fn directories(root: &Path, below: &Path) -> std::io::Result<()> {
     })
 }
 
-/// Runs the script; how it ended, and the names of packages.
+/// Runs the packaging script. Returns the exit code and the names of the package files.
 fn pack(kind: &str, root: &Path, about: &Path, output: &Path) -> Result<(Code, String), Failure> {
     let mut command = Command::new("/bin/sh");
     command.args(["-c", PACK, "pack", kind]).args([root, about, output]).stdout(Stdio::piped());
     let out = command.spawn().and_then(std::process::Child::wait_with_output);
     let out = out.map_err(|error| Failure::new(Code::Failed, format!("cannot start /bin/sh: {error}")))?;
-    // What went wrong has been said.
+    // The script has already printed any error.
     let code = if out.status.success() { Code::Done } else { Code::Failed };
     Ok((code, String::from_utf8_lossy(&out.stdout).into_owned()))
 }
 
-/// The name that a package has if nobody gives it one.
+/// Derives the default package name from the tree's id.
 fn default_name(tree: &str) -> Result<String, Failure> {
     let plain: String =
         tree.to_lowercase().chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
     let id = plain.trim_matches('-');
     if id.is_empty() {
         return Err(
-            Failure::usage(format!("cannot name a package after the tree \"{tree}\"")).hint("--name NAME")
+            Failure::usage(format!("cannot name a package after the tree \"{tree}\"")).hint("use --name NAME")
         );
     }
     Ok(format!("woodward-tree-{id}"))
 }
 
-/// The tree file, its layers, and what these name beside themselves: other trees, lists, variables.
+/// Collects the tree file, its layers, and the files that they refer to by relative path: included trees,
+/// lists and environment files.
 fn read_from(here: &Path, tree: PathBuf) -> BTreeSet<PathBuf> {
     let mut found = BTreeSet::new();
     let mut open = vec![tree];
@@ -213,7 +214,7 @@ fn is_new(here: &Path, path: &Path, found: &BTreeSet<PathBuf>) -> bool {
     here.join(path).is_file() && !found.contains(path)
 }
 
-/// Without `x/..`.
+/// Removes `.` and `x/..` from a path without accessing the file system.
 fn plain(path: &Path) -> PathBuf {
     let mut out = PathBuf::new();
     for part in path.components() {
@@ -226,7 +227,8 @@ fn plain(path: &Path) -> PathBuf {
     out
 }
 
-/// Paths below `there` in a unit that are below `here` now, as they are seen from there.
+/// Returns the paths in a unit's text that are below the install directory `there` and exist below the source
+/// directory `here`. The results are relative.
 fn named(text: &str, there: &Path, here: &Path) -> Vec<PathBuf> {
     let prefix = format!("{}/", there.display());
     let mut found = Vec::new();
@@ -234,7 +236,7 @@ fn named(text: &str, there: &Path, here: &Path) -> Vec<PathBuf> {
         for (at, _) in line.match_indices(&prefix) {
             let rest = line[at + prefix.len()..].replace("%%", "%");
             let ends = rest.match_indices([' ', '"', '\'', ':', ';', ',', '=']).map(|(end, _)| end);
-            // The longest that is there: names may have blanks in them.
+            // Take the longest path that exists, because file names may contain spaces.
             let mut ends: Vec<usize> = ends.chain([rest.len()]).collect();
             ends.reverse();
             let path = ends
@@ -247,7 +249,8 @@ fn named(text: &str, there: &Path, here: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Refuses what would lie in the directories of others.
+/// Fails if a file is outside the tree's directory, because it would be installed in a directory that the
+/// package does not own.
 fn inside(files: &BTreeSet<PathBuf>, tree: &Path) -> Result<(), Failure> {
     let below = |path: &&PathBuf| {
         path.components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir))
@@ -266,7 +269,7 @@ fn inside(files: &BTreeSet<PathBuf>, tree: &Path) -> Result<(), Failure> {
         .hint("move the files into that directory, or use their installed paths and name their package with --needs"))
 }
 
-/// Copies files and whole directories; a link becomes what it leads to.
+/// Copies files and directories recursively, following symbolic links.
 fn copy(from: &Path, files: &BTreeSet<PathBuf>, to: &Path) -> Result<(), Failure> {
     let cannot =
         |why: String| Failure::new(Code::Failed, format!("cannot copy the files of the tree: {why}"));
@@ -285,7 +288,8 @@ fn copy(from: &Path, files: &BTreeSet<PathBuf>, to: &Path) -> Result<(), Failure
     }
 }
 
-/// A version that grows with every change: when a file was last written, or a layer taken away.
+/// Returns a version that increases with every change: the latest modification time of a file or a layer
+/// directory. The latter also covers the removal of a layer.
 fn changed(here: &Path, files: &BTreeSet<PathBuf>) -> String {
     let trees = files.iter().filter(|file| file.extension().is_some_and(|end| end == "toml"));
     let layers = trees.map(|file| here.join(file.with_extension("d")));
@@ -296,15 +300,15 @@ fn changed(here: &Path, files: &BTreeSet<PathBuf>) -> String {
     format!("{}.{}", &digits[..8], &digits[8..])
 }
 
-/// When a file, or something in a directory, was last written.
+/// Returns the latest modification time of a file, or of a directory and its contents.
 fn newest(path: &Path) -> Option<SystemTime> {
     let own = path.metadata().ok()?.modified().ok();
-    // Not through links, which may lead in circles.
+    // Do not follow symbolic links, which may form a cycle.
     let below = fs::read_dir(path).into_iter().flatten().flatten().filter(|_| !path.is_symlink());
     below.filter_map(|entry| newest(&entry.path())).chain(own).max()
 }
 
-/// What is executed that does not lie in the package.
+/// Returns the programs that the services execute and that are not part of the package.
 fn executed(rendered: &Rendered, there: &Path) -> Vec<String> {
     let mut found = BTreeSet::new();
     for worker in &rendered.plan.workers {
@@ -312,7 +316,7 @@ fn executed(rendered: &Rendered, there: &Path) -> Vec<String> {
         let path = path.map_or(programs::DEFAULT_PATH, |(_, value)| value);
         for program in programs_of(worker) {
             match programs::search(program, path, Path::new("/"), None) {
-                // This program itself, which every package needs.
+                // This is woodward itself, on which every package already depends.
                 _ if program == OWN => {}
                 _ if Path::new(program).starts_with(there) => {}
                 _ if program.contains('/') => drop(found.insert(program.to_owned())),
@@ -327,7 +331,7 @@ fn executed(rendered: &Rendered, there: &Path) -> Vec<String> {
     found.into_iter().collect()
 }
 
-/// The first words of all commands, and what runs its container.
+/// Returns the program of each of a service's commands and hooks, and its container runtime.
 fn programs_of(worker: &WorkerPlan) -> impl Iterator<Item = &str> {
     let commands = [Some(&worker.command), worker.command_on_restart.as_ref(), worker.stop.command.as_ref()];
     let hooks = worker.before_start.iter().chain(&worker.after_ready).chain(&worker.after_stop);
@@ -336,7 +340,7 @@ fn programs_of(worker: &WorkerPlan) -> impl Iterator<Item = &str> {
     words.map(String::as_str).chain(engine)
 }
 
-/// Whether something in it is made for one kind of machine.
+/// Returns whether the directory contains an ELF file, which makes the package architecture-specific.
 fn has_machine_code(dir: &Path) -> bool {
     fs::read_dir(dir).into_iter().flatten().flatten().any(|entry| {
         let Ok(kind) = entry.file_type() else { return false };
@@ -349,7 +353,7 @@ fn has_machine_code(dir: &Path) -> bool {
     })
 }
 
-/// A script with its names.
+/// Fills in the `@NAME@`-style placeholders of a maintainer script.
 fn filled(text: &str, name: &str, rendered: &Rendered, units: &[manifest::File]) -> String {
     let entries: Vec<&str> = units
         .iter()
@@ -367,7 +371,7 @@ fn filled(text: &str, name: &str, rendered: &Rendered, units: &[manifest::File])
         .replace("@SLICES@", &slices.join(" "))
 }
 
-/// What both kinds take as a name.
+/// Validates a package name against the rules of both deb and RPM.
 fn name(text: &str) -> Result<String, String> {
     let fits = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "+-.".contains(c);
     let fits =
@@ -379,7 +383,7 @@ fn name(text: &str) -> Result<String, String> {
     }
 }
 
-/// What both kinds take as a version.
+/// Validates a package version against the rules of both deb and RPM.
 fn version(text: &str) -> Result<String, String> {
     let fits = |c: char| c.is_ascii_alphanumeric() || "+.~".contains(c);
     let fits = text.chars().all(fits) && text.starts_with(|c: char| c.is_ascii_digit());
@@ -390,7 +394,8 @@ fn version(text: &str) -> Result<String, String> {
     }
 }
 
-/// A directory that goes with this value. What is in it may be a secret until it has its permissions.
+/// A temporary directory that is removed on drop. It is private, because its files may contain secrets before
+/// their permissions are set.
 struct Work(PathBuf);
 
 impl Work {
@@ -404,7 +409,7 @@ impl Work {
 
 impl Drop for Work {
     fn drop(&mut self) {
-        // What stays there is in the directory for what is temporary.
+        // A failure is harmless: anything left over is in the temporary directory.
         let _ = fs::remove_dir_all(&self.0);
     }
 }
@@ -503,7 +508,7 @@ mod tests {
         for (file, text) in [("name", "t"), ("version", "1"), ("arch", "all")] {
             fs::write(about.join(file), text).unwrap();
         }
-        // As dpkg-deb does on a full disk.
+        // The fake dpkg-deb behaves like the real one on a full disk.
         let half = "#!/bin/sh\nfor file; do :; done\necho half >\"$file\"\nexit 2\n";
         fs::write(bin.join("dpkg-deb"), half).unwrap();
         let executable = std::os::unix::fs::PermissionsExt::from_mode(0o755);

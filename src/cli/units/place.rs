@@ -1,7 +1,8 @@
-//! A directory of units on the disk: what is there, and making it what a rendering says.
+//! A directory of unit files on disk: reads its contents and updates them to match a rendering.
 //!
-//! Files are written beside their place and renamed, and those that are the same are not touched. The manifest lists
-//! what was and what will be while that goes on, so that whoever comes after a power cut finds everything.
+//! Files are written under a temporary name and then renamed. Unchanged files are not touched. During an
+//! update the manifest lists both the old and the new files, so that all of them can be found after a power
+//! failure.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, ErrorKind, Write};
@@ -12,25 +13,26 @@ use crate::report::{Code, Failure, say};
 use crate::tree;
 use crate::units::manifest::{self, File, Found, HandsOff, Manifest, Step, What};
 
-/// What helps when the manifest is lost.
+/// The hint for recovering from a lost manifest.
 pub const ANEW: &str = "run `woodward units install TREE` for each tree to list its units again";
 
-/// A directory with units, ours and others'. One process at a time changes it.
+/// A directory of units, which may also contain units that woodward did not generate. Only one process at a
+/// time may change it.
 pub struct Place {
     dir: PathBuf,
     manifest: Manifest,
-    /// Locked while this is there; `None`: it is only looked at.
+    /// The lock on the directory, or `None` if it was opened read-only.
     lock: Option<fs::File>,
 }
 
 impl Place {
-    /// To look at; it need not be there.
+    /// Opens the directory for reading only. It need not exist.
     pub fn look(dir: &Path) -> Result<Place, Failure> {
         let manifest = manifest(dir)?;
         Ok(Place { dir: dir.to_path_buf(), manifest, lock: None })
     }
 
-    /// To change; it is made.
+    /// Creates the directory if necessary and locks it for changes.
     pub fn open(dir: &Path) -> Result<Place, Failure> {
         let lock = fs::create_dir_all(dir)
             .and_then(|()| fs::File::open(dir))
@@ -39,21 +41,21 @@ impl Place {
         Ok(Place { lock: Some(lock), ..Place::look(dir)? })
     }
 
-    /// Where it is.
+    /// Returns the path of the directory.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// What it says of a tree.
+    /// Returns the manifest, which lists the generated files of each tree.
     pub fn manifest(&self) -> &Manifest {
         &self.manifest
     }
 
-    /// What must be done so that the files of a tree are these.
+    /// Returns the steps needed to replace the tree's current files with `files`.
     pub fn steps(&self, tree: &str, files: &[File]) -> Result<Vec<Step>, Failure> {
         let mut wrong = None;
         let steps = manifest::steps(tree, files, &self.manifest, |name| match found(&self.dir.join(name)) {
-            // A checkout has what the umask of its owner leaves; 0002 is that of many people.
+            // Files in a version control checkout get their mode from the umask, which is often 0002.
             Ok(Found::File { text, mode: 0o664 }) if self.lock.is_none() => Found::File { text, mode: 0o644 },
             Ok(found) => found,
             Err(error) => {
@@ -64,33 +66,35 @@ impl Place {
         wrong.map_or(Ok(steps), Err)
     }
 
-    /// Fails if nothing can be written or removed here, which has to be known before anything is stopped for it.
+    /// Fails if the directory is not writable. Call this before stopping any unit.
     pub fn writable(&self) -> Result<(), Failure> {
         let may = nix::unistd::access(&self.dir, nix::unistd::AccessFlags::W_OK);
         may.map_err(|error| cannot("write to", &self.dir, &error.into()))
     }
 
-    /// Whether a unit that is there can be started with the host.
+    /// Returns whether the unit file has an `[Install]` section, so that it can be enabled.
     pub fn is_entry(&self, name: &str) -> bool {
         self.text(name).contains("\n[Install]\n")
     }
 
-    /// A unit of a tree that the manifest knows nothing of, since it was lost.
+    /// Returns the name of any unit that was generated from `tree`. This detects a lost manifest.
     pub fn unlisted(&self, tree: &str) -> Option<String> {
         let there = fs::read_dir(&self.dir).into_iter().flatten().flatten();
         let mut names = there.filter_map(|entry| entry.file_name().into_string().ok());
         names.find(|name| !name.starts_with('.') && manifest::is_of(&self.text(name), tree))
     }
 
-    /// The text that is there, empty if there is none.
+    /// Returns the text of a file, or an empty string if it cannot be read.
     pub fn text(&self, name: &str) -> String {
         fs::read(self.dir.join(name))
             .map(|text| String::from_utf8_lossy(&text).into_owned())
             .unwrap_or_default()
     }
 
-    /// Does the steps, the manifest first and last. All files are on the disk before the first of them is in its place.
-    /// `stop`: what ends for it, between the two: if the disk is full, nothing has ended.
+    /// Carries out the steps, updating the manifest before and after.
+    ///
+    /// All new files are synced to disk before the first is renamed into place. `stop` is called between the
+    /// two phases to stop units, so that nothing is stopped if the disk is full.
     pub fn carry_out(
         &mut self,
         tree: &str,
@@ -128,7 +132,7 @@ impl Place {
         }
         for step in steps.iter().filter(|step| !writes(step)) {
             let path = self.dir.join(&step.name);
-            // Whoever was interrupted may have left it.
+            // An interrupted run may have left a temporary file.
             drop(fs::remove_file(beside(&path)));
             if step.what == What::Same {
                 continue;
@@ -138,7 +142,7 @@ impl Place {
         self.note(after)
     }
 
-    /// Writes the manifest if it says something else; without trees there is none.
+    /// Writes the manifest if it has changed, or removes it if it lists no trees.
     pub fn note(&mut self, manifest: Manifest) -> Result<(), Failure> {
         let path = self.dir.join(manifest::FILE);
         let text = manifest.text();
@@ -153,7 +157,8 @@ impl Place {
         }
         let done = match shall {
             Found::Nothing => fs::remove_file(&path),
-            // Renamed before it is on the disk, an empty one could be left by a power cut, and no verb would read it.
+            // Sync before renaming. Otherwise a power failure could leave an empty manifest, which every
+            // command rejects.
             _ => stage(&path, &text, mode)
                 .and_then(|()| fs::File::open(beside(&path))?.sync_all())
                 .and_then(|()| fs::rename(beside(&path), &path)),
@@ -163,7 +168,8 @@ impl Place {
     }
 }
 
-/// Those steps that a person has to agree to, as one failure; nothing is done then.
+/// Fails if any step would overwrite or remove a file that was edited manually or belongs to something else.
+/// The error lists all such files. `force` overrides this, except for the files of another tree.
 pub fn agreed(dir: &Path, steps: &[Step], force: bool) -> Result<(), Failure> {
     let mut lines = Vec::new();
     let mut yields = true;
@@ -186,7 +192,7 @@ pub fn agreed(dir: &Path, steps: &[Step], force: bool) -> Result<(), Failure> {
     Err(Failure::new(Code::Failed, lines.join("\n")).hint(hint))
 }
 
-/// Whose it is, in words.
+/// Explains why woodward must not change a file.
 pub fn why(hands_off: &HandsOff) -> String {
     match hands_off {
         HandsOff::Stranger(what) => what.clone(),
@@ -195,7 +201,7 @@ pub fn why(hands_off: &HandsOff) -> String {
     }
 }
 
-/// Waits for whoever changes it now, who may have services to wait for.
+/// Locks the directory. This may take long, because the current holder may be waiting for services.
 fn locked(lock: fs::File, dir: &Path) -> io::Result<fs::File> {
     if lock.try_lock().is_err() {
         say(format_args!("waiting for another woodward process to finish changing {}", dir.display()));
@@ -234,13 +240,13 @@ fn found(path: &Path) -> io::Result<Found> {
     Ok(Found::File { text, mode: about.mode() & 0o7777 })
 }
 
-/// Where a file is written before it is renamed.
+/// Returns the temporary name under which a file is written before it is renamed.
 fn beside(path: &Path) -> PathBuf {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     path.with_file_name(format!(".{name}.new"))
 }
 
-/// Writes a file beside its place.
+/// Writes a file under its temporary name.
 fn stage(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     let path = beside(path);
     gone(fs::remove_file(&path))?;
@@ -249,18 +255,18 @@ fn stage(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     file.write_all(text.as_bytes())
 }
 
-/// It is no error that there was nothing.
+/// Treats the removal of a file that does not exist as a success.
 fn gone(removed: io::Result<()>) -> io::Result<()> {
     removed.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
-/// What was written there is on the disk.
+/// Flushes the file system that contains `dir` to disk.
 fn sync(dir: &Path) -> Result<(), Failure> {
     let synced = fs::File::open(dir).and_then(|dir| Ok(nix::unistd::syncfs(dir)?));
     synced.map_err(|error| cannot("write to", dir, &error))
 }
 
-/// What could not be done with a file, and whether that is a matter of permissions.
+/// Builds the error for a failed file operation. A permission error gets its own exit code.
 pub fn cannot(what: &str, path: &Path, error: &io::Error) -> Failure {
     let denied = error.kind() == ErrorKind::PermissionDenied;
     let code = if denied { Code::NotPermitted } else { Code::Failed };
@@ -301,7 +307,7 @@ mod tests {
         let files = [file("a.service"), file("b.service")];
         let mut place = Place::open(dir.path()).ok().unwrap();
         let steps = place.steps("t", &files).ok().unwrap();
-        // Nothing can be written where a directory is.
+        // A directory at the temporary path makes the write fail.
         let taken = beside(&dir.path().join("b.service"));
         fs::create_dir(&taken).unwrap();
         let after = Manifest::default;

@@ -1,4 +1,4 @@
-//! `woodward units remove`: a tree stopped, and nothing of its units left.
+//! `woodward units remove`: stops a tree and removes all its units.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -32,7 +32,7 @@ pub struct Args {
     timeout: Timeout,
 }
 
-/// Does it.
+/// Runs `woodward units remove`.
 pub fn run(args: &Args) -> Result<Code, Failure> {
     let _wait = Wait::for_systemd("remove the units", &args.timeout);
     let scope = if args.user_scope { Scope::User } else { Scope::System };
@@ -41,7 +41,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     let id = id_of(&args.tree).unwrap_or_else(|| args.tree.to_string_lossy().into_owned());
     let mut place = Place::look(&dir)?;
     if place.manifest().trees.contains_key(&id) {
-        // Another command may have changed it while this one waited.
+        // Lock and reread the manifest, which another command may change while this one waits.
         place = Place::open(&dir)?;
     }
     let Some(owned) = place.manifest().trees.get(&id).cloned() else {
@@ -57,7 +57,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         if !there.is_empty() {
             manager.tell(&["stop"], loaded(&there).iter().map(String::as_str))?;
         }
-        // One without a file may run on. If it does not, systemctl calls its stop a failure.
+        // A unit whose file is missing may still be running. If it is not, the stop fails, which is harmless.
         loaded(&gone).iter().for_each(|name| drop(manager.tell(&["stop"], [name.as_str()])));
     }
     manager.disable(names.iter().copied().filter(|name| place.is_entry(name)))?;
@@ -66,11 +66,11 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     let mut after = place.manifest().clone();
     after.trees.remove(&id);
     place.carry_out(&id, after, &[], &steps, || Ok(()))?;
-    // Only an empty directory can be removed, and what is empty is nobody's.
+    // This removes only empty drop-in directories, so no operator's file is lost.
     names.iter().for_each(|name| drop(std::fs::remove_dir(dir.join(format!("{name}.d")))));
     manager.reload()?;
     if manager.runs() {
-        // What is not loaded has nothing to forget, which systemctl calls a failure.
+        // `reset-failed` fails for a unit that is not loaded, which is harmless.
         loaded(&names).iter().for_each(|name| drop(manager.tell(&["reset-failed"], [name.as_str()])));
         for slice in &slices {
             if manager.tell(&["show", "-P", "RequiredBy"], [slice.as_str()])?.is_empty() {
@@ -86,7 +86,8 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     Ok(Code::Done)
 }
 
-/// The slices that units were in, which have no files, the deepest first: systemd keeps them when they are empty.
+/// Returns the slices of these units and their ancestors, deepest first. The slices have no files, and
+/// systemd keeps them even when they are empty.
 pub(super) fn slices_of<'t>(units: impl IntoIterator<Item = &'t str>) -> Vec<String> {
     let mut slices = BTreeSet::new();
     for text in units {

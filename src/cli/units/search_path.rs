@@ -1,4 +1,4 @@
-//! Unit files from the disk: what is named on the command line, and the directories that systemd reads.
+//! Reads unit files from disk: those named on the command line, and those in systemd's unit search path.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -16,7 +16,7 @@ use crate::units::read::specifiers::Name;
 use crate::units::read::{SearchPath, UnitGraph};
 use crate::units::{Release, Scope};
 
-/// Where systemd looks for units, first to last.
+/// The system manager's unit search path, highest priority first.
 const SYSTEM: &[&str] = &[
     "/etc/systemd/system.control",
     "/run/systemd/system.control",
@@ -30,7 +30,7 @@ const SYSTEM: &[&str] = &[
     "/run/systemd/generator.late",
 ];
 
-/// The same for `systemctl --user`, but for the directories of the user.
+/// The search path of `systemctl --user`, without the per-user directories.
 const USER: &[&str] = &[
     "/etc/systemd/user",
     "/run/systemd/user",
@@ -40,7 +40,7 @@ const USER: &[&str] = &[
     "/usr/lib/systemd/user",
 ];
 
-/// Where the manager of this scope looks for units, first to last. `set`: what a variable is set to.
+/// Returns the unit search path for a scope, highest priority first. `set` looks up an environment variable.
 fn directories(scope: Scope, set: impl Fn(&str) -> Option<PathBuf>) -> Vec<PathBuf> {
     if scope == Scope::System {
         return SYSTEM.iter().map(PathBuf::from).collect();
@@ -64,7 +64,7 @@ fn directories(scope: Scope, set: impl Fn(&str) -> Option<PathBuf>) -> Vec<PathB
     all.chain([below(&run, "generator.late")]).flatten().collect()
 }
 
-/// Which units, and who reads them.
+/// The units to read, and the systemd instance that they are meant for.
 #[derive(clap::Args)]
 pub struct Named {
     /// Unit files, directories, or names of units on this host
@@ -76,23 +76,24 @@ pub struct Named {
     /// Read units of systemctl --user
     #[arg(long)]
     user_scope: bool,
-    /// Word for word, for who compares files
+    /// Read generated units verbatim, without expanding their calls of woodward into helper units.
     #[arg(skip)]
     literal: bool,
 }
 
 impl Named {
-    /// One unit: a name or a file.
+    /// Selects one unit, by name or by file, to be read verbatim.
     pub fn one(unit: &Path, user_scope: bool) -> Named {
         Named { units: vec![unit.to_path_buf()], systemd: None, user_scope, literal: true }
     }
 
-    /// Whose units they are.
+    /// Returns whether the units are for the system manager or a user manager.
     pub fn scope(&self) -> Scope {
         if self.user_scope { Scope::User } else { Scope::System }
     }
 
-    /// Reads them, and all units of this host for what they refer to. Units that were named come first.
+    /// Reads the selected units, and all units of this host so that references can be resolved. The selected
+    /// units come first.
     pub fn read(&self) -> Result<UnitGraph, Failure> {
         let set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
         let mut directories = directories(self.scope(), set);
@@ -116,7 +117,7 @@ impl Named {
             } else if text.contains('/') || metadata.is_ok() {
                 let name =
                     unit.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-                // An instance is there with its template.
+                // An instance needs no file of its own if its template exists.
                 let template = Name::of(&name).template().map(|template| unit.with_file_name(template));
                 if !template.is_some_and(|template| template.is_file()) {
                     metadata.map_err(|error| failure(&text, error))?;
@@ -135,12 +136,13 @@ impl Named {
             }
         }
         for path in &directories {
-            // It may have gone, as those of a generator do at each reload, or be for others.
+            // Ignore errors: a generator's directory disappears at each reload, and others may be unreadable.
             drop(self.directory(&mut search_path, &mut seen, path));
         }
         let missing = asked.iter().find(|name| search_path.load(name).is_none());
         if let Some(name) = missing {
-            // What cannot be read was passed over, such as a unit with a secret in it by all but root.
+            // Unreadable files were skipped, such as a root-only unit with a secret. Report that as the
+            // cause.
             for file in seen.iter().map(|directory| directory.join(name)) {
                 if let Some(error) =
                     input::read(&file).err().filter(|error| error.kind() != ErrorKind::NotFound)
@@ -154,7 +156,7 @@ impl Named {
         Ok(UnitGraph::new(&search_path, &asked, self.systemd.unwrap_or_else(super::systemctl::release)))
     }
 
-    /// Puts a directory on the search path, once; its place there.
+    /// Adds a directory to the search path and returns its index, or `None` if it was already added.
     fn directory(
         &self,
         search_path: &mut SearchPath,
@@ -175,8 +177,9 @@ impl Named {
     }
 }
 
-/// Files of others by these names that would no longer count if the tree had its own in `own`: systemd takes the first it
-/// finds. `root`: below it.
+/// Returns the existing unit files that the tree's units in `own` would hide, because systemd uses the first
+/// file that it finds with each name. Files of the same tree do not count. The search path is taken below
+/// `root`.
 pub fn shadowed<'n>(
     scope: Scope,
     root: &Path,
@@ -186,7 +189,7 @@ pub fn shadowed<'n>(
 ) -> Vec<PathBuf> {
     let directories = if scope == Scope::User { USER } else { SYSTEM }.iter();
     let directories: Vec<PathBuf> = directories.map(|path| root.join(path.trim_start_matches('/'))).collect();
-    // Those of one user come before all that are listed; another directory is not systemd's.
+    // A user's own directory precedes all listed ones. Any other directory is not on the search path.
     let behind = match directories.iter().position(|path| path == own) {
         Some(at) => &directories[at + 1..],
         None if scope == Scope::User && own.ends_with("systemd/user") => &directories[..],
@@ -203,7 +206,9 @@ fn failure(what: &str, why: impl std::fmt::Display) -> Failure {
     Failure::new(Code::Config, format!("cannot read {what}: {why}"))
 }
 
-/// Unit files, and below `NAME.d`, `NAME.wants` and the like what lies there.
+/// Adds a directory's unit files to the search path, along with the contents of `NAME.d`, `NAME.wants` and
+/// similar subdirectories.
+///
 /// A file over the size limit is an error, but the others are still read. `total` counts the bytes.
 fn files(
     search_path: &mut SearchPath,
@@ -220,7 +225,8 @@ fn files(
         if kind.is_dir() {
             if below.is_empty() && [".d", ".wants", ".requires", ".upholds"].iter().any(|e| name.ends_with(e))
             {
-                // Passed over like a file that cannot be read: the drop-ins of one unit are not all there is.
+                // Skip an unreadable subdirectory like an unreadable file, so that it does not hide the other
+                // units.
                 match files(search_path, at, &entry.path(), &format!("{name}/"), total) {
                     Err(error) if error.kind() == ErrorKind::FileTooLarge => result = Err(error),
                     _ => {}
@@ -253,7 +259,8 @@ fn files(
     result
 }
 
-/// What units of ours say to woodward alone, as helpers: beside them, in a directory that nobody has named.
+/// Expands the calls of woodward in generated units into the helper units that the importer understands. The
+/// helpers go into a separate, unnamed directory.
 fn spell_out(search_path: &mut SearchPath, at: usize, path: &Path) {
     let beside = search_path.directory("");
     let names: Vec<String> = search_path.units(at).map(str::to_owned).collect();
@@ -275,7 +282,7 @@ fn spell_out(search_path: &mut SearchPath, at: usize, path: &Path) {
     }
 }
 
-/// Where a link leads, if to another unit or to nowhere.
+/// Returns the target of a link that is an alias (another unit's name) or a mask (`/dev/null`).
 fn link(path: &Path, name: &str, is_link: bool) -> Option<String> {
     let target = fs::read_link(path).ok().filter(|_| is_link)?;
     let last = target.file_name()?.to_string_lossy().into_owned();
@@ -316,7 +323,7 @@ mod tests {
         mode(&closed, 0o000);
         let path = dir.path().to_path_buf();
         let read = std::thread::spawn(move || {
-            // Root may read everything; this thread is nobody from here on.
+            // Root can read everything, so switch this thread to the user `nobody`.
             nix::unistd::setfsuid(nix::unistd::Uid::from_raw(65534));
             let mut search_path = SearchPath::default();
             let at = search_path.directory("units");

@@ -1,5 +1,7 @@
-//! What a rendering says of itself: which units, how they were made, where they mean something else than the tree.
-//! For people on standard error, so that units may go to standard output; as an object with `--json`.
+//! The report of a rendering: its units, the mode chosen for each subtree, and the deviations from the tree.
+//!
+//! The text form goes to standard error, so that the units can go to standard output. With `--json`, the
+//! report is an object on standard output.
 
 use std::path::Path;
 
@@ -14,93 +16,93 @@ use crate::units::manifest::{File, Step, What};
 /// The report of a rendering.
 #[derive(Debug, Serialize)]
 pub struct Report {
-    /// Id of the tree.
+    /// The id of the tree.
     pub tree: String,
-    /// As asked.
+    /// The requested mode.
     pub mode: &'static str,
-    /// Of systemd.
+    /// The target systemd release.
     pub release: u32,
-    /// In start order.
+    /// The generated units, in start order.
     pub units: Vec<Unit>,
-    /// What `auto` chose, in tree order.
+    /// The mode that `auto` chose for each subtree, in tree order.
     pub choices: Vec<Choice>,
-    /// In tree order.
+    /// The deviations, in tree order.
     pub deviations: Vec<Deviation>,
-    /// With `--template`: units that no template gives.
+    /// With `--template`, the units that the template cannot express.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub misfits: Vec<Misfit>,
-    /// What became of the files; null: none were written or compared.
+    /// The changes to the output directory, or null if no files were written or compared.
     pub files: Option<Files>,
 }
 
-/// A directory of units, by what had to be done in it.
+/// The changes to a directory of units.
 #[derive(Debug, Serialize)]
 pub struct Files {
-    /// Path of the directory.
+    /// The path of the directory.
     pub directory: String,
-    /// It was done.
+    /// Whether the changes were carried out.
     pub written: bool,
-    /// Names of files that were not there.
+    /// The names of the files that did not exist before.
     pub new: Vec<String>,
-    /// Names of files with another text.
+    /// The names of the files whose text or permissions differ.
     pub changed: Vec<String>,
-    /// Names of files that the tree no longer has.
+    /// The names of the files that the tree no longer generates.
     pub removed: Vec<String>,
-    /// How many were as they shall be.
+    /// The number of unchanged files.
     pub same: usize,
-    /// Drop-ins of units that went: they stay.
+    /// The drop-in directories of removed units, which are kept.
     pub drop_ins: Vec<String>,
 }
 
-/// A unit.
+/// A generated unit.
 #[derive(Debug, Serialize)]
 pub struct Unit {
-    /// File name.
+    /// The unit's file name.
     pub name: String,
-    /// Path of its child.
+    /// The path of the child that the unit represents.
     pub path: String,
-    /// The whole file, if it was asked for.
+    /// The text of the file, if the units are printed instead of written.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub text: Option<String>,
 }
 
-/// How a subtree was made.
+/// The mode chosen for a subtree.
 #[derive(Debug, Serialize)]
 pub struct Choice {
-    /// Its path.
+    /// The path of the subtree.
     pub path: String,
     /// `native` or `supervised`.
     pub mode: &'static str,
-    /// One sentence.
+    /// The reason for the choice, in one sentence.
     pub reason: String,
 }
 
-/// Where the units mean something else than the tree.
+/// A difference in behavior between the units and the tree.
 #[derive(Debug, Serialize)]
 pub struct Deviation {
-    /// Path of the child.
+    /// The path of the affected child.
     pub path: String,
-    /// Its name.
+    /// The name of the deviation.
     pub name: &'static str,
-    /// What it means there.
+    /// The effect on this child.
     pub text: String,
-    /// `--accept` names it.
+    /// Whether the deviation was allowed with `--accept`.
     pub accepted: bool,
 }
 
-/// A unit of one value of a template.
+/// A unit that the template cannot express for one of its values.
 #[derive(Debug, Serialize)]
 pub struct Misfit {
-    /// File name.
+    /// The unit's file name.
     pub unit: String,
-    /// systemd's word of the line that differs; empty: other lines.
+    /// The systemd key whose value differs, or empty if the unit has a different set of lines.
     pub key: &'static str,
-    /// Its value.
+    /// The value that differs.
     pub value: String,
 }
 
 impl Report {
-    /// Of a rendering.
+    /// Builds the report of a rendering.
     pub fn of(rendered: &Rendered) -> Report {
         let Rendered { plan, options, rendering, .. } = rendered;
         let accepted = |deviation| options.accepted.contains(&deviation);
@@ -145,14 +147,14 @@ impl Report {
         }
     }
 
-    /// With the texts of the files.
+    /// Adds the text of each file to the report.
     pub fn texts(&mut self, files: &[File]) {
         for (unit, file) in self.units.iter_mut().zip(files) {
             unit.text = Some(file.text.clone());
         }
     }
 
-    /// With what must be done in a directory.
+    /// Adds the changes to a directory to the report.
     pub fn files(&mut self, dir: &Path, steps: &[Step]) {
         let names = |what| {
             let steps = steps.iter().filter(|step| step.what == what);
@@ -171,12 +173,12 @@ impl Report {
         });
     }
 
-    /// It has been done.
+    /// Records that the file changes were carried out.
     pub fn done(&mut self) {
         self.files.iter_mut().for_each(|files| files.written = true);
     }
 
-    /// Warnings about the tree, then what became of it.
+    /// Prints the warnings about the tree, then the report.
     pub fn tell(&self, rendered: &Rendered, json: bool) -> Result<(), Failure> {
         rendered.warnings.iter().for_each(say);
         if !json {
@@ -189,7 +191,7 @@ impl Report {
         Ok(())
     }
 
-    /// Deviations that say the same, with all their paths.
+    /// Groups the deviations that have the same name and text, each group with its paths.
     fn alike(&self) -> Vec<(&Deviation, Vec<&str>)> {
         let mut alike: Vec<(&Deviation, Vec<&str>)> = Vec::new();
         for deviates in &self.deviations {
@@ -204,7 +206,7 @@ impl Report {
         alike
     }
 
-    /// For people.
+    /// Formats the report as text.
     fn text(&self) -> String {
         let n = self.units.len();
         let how = if self.mode == Mode::Auto.name() { String::new() } else { format!(", {}", self.mode) };
@@ -215,7 +217,7 @@ impl Report {
             self.release
         );
         for choice in &self.choices {
-            out += &lines(&format!("{}: {}, {}", choice.path, choice.mode, choice.reason), 2);
+            out += &lines(&format!("{}: {} mode. Reason: {}", choice.path, choice.mode, choice.reason), 2);
         }
         for (first, paths) in self.alike() {
             let accepted = if first.accepted { ", accepted" } else { "" };
@@ -240,7 +242,7 @@ impl Report {
     }
 }
 
-/// Wrapped at this indent.
+/// Wraps text and indents each line.
 fn lines(text: &str, indent: usize) -> String {
     wrap(text, WIDTH - indent).into_iter().map(|line| format!("{}{line}\n", blanks(indent))).collect()
 }

@@ -1,5 +1,7 @@
-//! `woodward units switch`, hidden: other units are there since a package was upgraded. What has gone stops, what has
-//! changed restarts with whom that restarts, and what was down stays down: as [`super::apply`] does it.
+//! `woodward units switch` (hidden): applies the new units after a package upgrade.
+//!
+//! As in [`super::apply`], removed units stop, changed units restart along with their dependents, and stopped
+//! units stay stopped.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -22,7 +24,7 @@ pub struct Args {
     units: Vec<String>,
 }
 
-/// Does it.
+/// Runs `woodward units switch`.
 pub fn run(args: &Args) -> Result<Code, Failure> {
     let read = |dir: &str, name: &String| {
         let file = PathBuf::from(dir).join(name);

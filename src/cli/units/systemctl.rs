@@ -1,4 +1,4 @@
-//! The `systemctl` of this host: asked, and told. No verb of `woodward units` starts another program.
+//! A wrapper around this host's `systemctl`.
 #![allow(clippy::disallowed_methods, reason = "a verb in the foreground waits for it; it is no service")]
 
 use std::path::{Path, PathBuf};
@@ -8,19 +8,19 @@ use std::time::Duration;
 use crate::report::{Code, Failure};
 use crate::units::{Release, Scope};
 
-/// A service manager, or the tree of directories of one that does not run.
+/// A systemd instance, or the unit directories below another root where systemd is not running.
 pub struct Manager {
     scope: Scope,
     root: Option<PathBuf>,
 }
 
 impl Manager {
-    /// That of this host, or the one that will run on another root.
+    /// Returns this host's manager or, with `root`, the one that will run in that root directory.
     pub fn new(scope: Scope, root: Option<&Path>) -> Manager {
         Manager { scope, root: root.map(Path::to_path_buf) }
     }
 
-    /// Whether it can be talked to.
+    /// Returns whether the manager is running and can be contacted.
     pub fn runs(&self) -> bool {
         let private = match self.scope {
             Scope::System => Some(PathBuf::from("/run/systemd/private")),
@@ -31,7 +31,7 @@ impl Manager {
         self.root.is_none() && private.is_some_and(|socket| socket.exists())
     }
 
-    /// Where units of the administrator, or of the user, lie.
+    /// Returns the directory for the administrator's units, or for the user's.
     pub fn directory(&self) -> Result<PathBuf, Failure> {
         let below = |path: &str| self.root.as_deref().unwrap_or(Path::new("/")).join(path);
         match (self.scope, &self.root) {
@@ -48,7 +48,8 @@ impl Manager {
         }
     }
 
-    /// Tells it something, and waits; what it answered. With a root, only what concerns files.
+    /// Runs `systemctl WORDS -- UNITS`, waits for it and returns its output. With a root directory, only
+    /// commands that operate on files work.
     pub fn tell<'a>(
         &self,
         words: &[&str],
@@ -70,7 +71,7 @@ impl Manager {
         Err(Failure::new(Code::Failed, message))
     }
 
-    /// Has none of these units start with the host any more. Their files are still there: they say where links are.
+    /// Disables these units. Their files must still exist, because they tell systemctl where the links are.
     pub fn disable<'a>(&self, units: impl IntoIterator<Item = &'a str>) -> Result<(), Failure> {
         let units: Vec<&str> = units.into_iter().collect();
         let words: &[&str] = if self.runs() { &["disable", "--no-reload"] } else { &["disable"] };
@@ -91,25 +92,25 @@ impl Manager {
         Err(Failure::new(Code::TryAgain, message))
     }
 
-    /// Makes it read its units anew, if it runs.
+    /// Runs `daemon-reload` if the manager is running.
     pub fn reload(&self) -> Result<(), Failure> {
         if self.runs() { self.tell(&["daemon-reload"], []).map(drop) } else { Ok(()) }
     }
 }
 
-/// Names of units that may run: of a template, all its instances.
+/// Turns unit names into systemctl patterns, in which a template matches all its instances.
 pub fn loaded(names: &[&str]) -> Vec<String> {
     names.iter().map(|name| name.replace("@.", "@*.")).collect()
 }
 
-/// The release of systemd on this host; the oldest that units are made for where there is none.
+/// Returns this host's systemd release, or the oldest supported release if there is none.
 pub fn release() -> Release {
     let out = Command::new("systemctl").arg("--version").output();
     let text = out.map(|out| String::from_utf8_lossy(&out.stdout).into_owned()).unwrap_or_default();
     release_in(&text).unwrap_or_default()
 }
 
-/// `systemd 252 (252.39-1~deb12u1)`, `systemd 257~rc1`.
+/// Parses a version line such as `systemd 252 (252.39-1~deb12u1)` or `systemd 257~rc1`.
 fn release_in(version: &str) -> Option<Release> {
     let number = version.strip_prefix("systemd ")?;
     number.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()

@@ -1,8 +1,9 @@
-//! `initial_start = "fail"`: a child that fails in the first start of its supervisor takes back what has started.
+//! Implements `initial_start = "fail"`: if a child fails during its supervisor's first start, the children
+//! that have already started are stopped.
 //!
-//! Who has been ready once in this incarnation is in the account, told by the last `ExecStartPost=`. An end that is no
-//! success of one that was not is a failed first start: its supervisor gives up as if its intensity were exceeded. If
-//! that has not come up as a whole in the one above, that one has failed as well, up to the first that retries.
+//! The last `ExecStartPost=` records in the supervisor's restart budget that the child was ready. If a child
+//! fails before that, its supervisor gives up as if it had exceeded its restart limit. If that supervisor was
+//! never fully up, its parent fails too, and so on up to the first supervisor that retries.
 
 use woodward_engine::spec::{InitialStart, Strategy, Supervisor};
 
@@ -10,10 +11,10 @@ use super::gate;
 use super::layout::{At, Layout, What};
 use crate::units::{Options, Section, Unit};
 
-/// By this word it is known that a line notes readiness for `initial_start`.
+/// The argument that marks a line as recording readiness for `initial_start`.
 pub const UP: &str = "initial_start";
 
-/// Writes what a failed first start of a worker ends.
+/// Adds the lines that detect and handle a worker's failed first start.
 pub fn lines(layout: &Layout<'_>, at: At, options: &Options, unit: &mut Unit) {
     let place = &layout.places[at];
     let Some((parent, supervisor)) = layout.above(at) else { return };
@@ -35,7 +36,7 @@ pub fn lines(layout: &Layout<'_>, at: At, options: &Options, unit: &mut Unit) {
     unit.set(Section::Service, "ExecStopPost", command, "initial_start", rule);
 }
 
-/// Whether a failed first start is its own.
+/// Returns whether a child's failed first start makes this supervisor fail.
 fn fails(supervisor: &Supervisor) -> bool {
     supervisor.initial_start == InitialStart::Fail && supervisor.strategy != Strategy::SimpleOneForOne
 }

@@ -1,11 +1,12 @@
-//! What the native way says otherwise than the tree because of the tree's shape: the deviations of supervision.
+//! Finds the deviations of native units that arise from supervision, as opposed to a single service's
+//! settings.
 
 use woodward_engine::spec::{Exhausted, Shutdown, Supervisor};
 
 use super::layout::{At, Layout, What};
 use crate::units::{Deviates, Deviation, Options, Scope, escape};
 
-/// Those at a place.
+/// Returns the deviations of one node.
 pub fn of(layout: &Layout<'_>, at: At, options: &Options) -> Vec<Deviates> {
     let mut found = Vec::new();
     let mut says = |deviation, text: String| {
@@ -25,14 +26,14 @@ pub fn of(layout: &Layout<'_>, at: At, options: &Options) -> Vec<Deviates> {
     {
         says(
             Deviation::NoExitStatus,
-            "its exit stops the tree, but its exit status is not passed on".to_owned(),
+            "this essential service stops the tree when it exits, but its exit status is not passed on".to_owned(),
         );
     }
     if layout.is_template(at) && super::gate::backoff(&layout.places[at]).is_some() {
-        says(Deviation::DelayIsFixed, "its instances restart without backoff".to_owned());
+        says(Deviation::DelayIsFixed, "the instances of this template restart without backoff".to_owned());
     }
     match layout.above(at) {
-        // Of the whole tree it is said once.
+        // These apply to the whole tree, so report them once, at the root.
         None => {
             let text = "a child stopped with systemctl starts again when a supervisor above it restarts";
             says(Deviation::StopDoesNotLast, text.to_owned());
@@ -40,15 +41,15 @@ pub fn of(layout: &Layout<'_>, at: At, options: &Options) -> Vec<Deviates> {
                 "systemctl start of a supervisor starts its stopped children, even if it is already running";
             says(Deviation::StartReachesBelow, text.to_owned());
         }
-        // `PartOf=` follows a restart and a stop alike.
+        // `PartOf=` propagates stops as well as restarts.
         Some(_) => {
             let along = layout.units(layout.dragged(at));
             if !along.is_empty() && has_account(layout, at) {
-                let text = format!("the crash that parks it also restarts {along} one last time");
+                let text = format!("the crash that parks this service also restarts {along} one last time");
                 says(Deviation::ParkingRestartsTheGroup, text);
             }
             if !along.is_empty() {
-                says(Deviation::StopTakesAlong, format!("stopping it with systemctl also stops {along}"));
+                says(Deviation::StopTakesAlong, format!("stopping this child with systemctl also stops {along}"));
             }
             if parks(layout, at)
                 && layout.above(at).is_some_and(|(_, above)| layout.places[at].is_significant(above))
@@ -57,7 +58,7 @@ pub fn of(layout: &Layout<'_>, at: At, options: &Options) -> Vec<Deviates> {
                 says(Deviation::ParkingIsNoEnd, text.to_owned());
             }
             if parks(layout, at) {
-                let text = "once parked, it starts again when a supervisor above it restarts";
+                let text = "a parked child starts again when a supervisor above it restarts";
                 says(Deviation::ParkingDoesNotLast, text.to_owned());
             }
         }
@@ -79,10 +80,10 @@ fn of_supervisor(
     match shutdown {
         Shutdown::Infinity => {}
         Shutdown::BrutalKill => {
-            says(Deviation::NoDeadline, "its children are stopped gracefully instead of killed".to_owned())
+            says(Deviation::NoDeadline, "this supervisor's children are stopped gracefully, although it has shutdown = brutal_kill".to_owned())
         }
         Shutdown::Time(time) => {
-            let text = format!("its children may take longer than {} to stop", escape::time(time));
+            let text = format!("this supervisor's shutdown timeout of {} is not enforced, so its children may take longer to stop", escape::time(time));
             says(Deviation::NoDeadline, text);
         }
     }
@@ -94,7 +95,7 @@ fn of_supervisor(
     }
 }
 
-/// Whether a place below the root can be parked.
+/// Returns whether a node below the root can be parked.
 fn parks(layout: &Layout<'_>, at: At) -> bool {
     match layout.places[at].what {
         What::Supervisor(supervisor) => supervisor.exhausted == Exhausted::Park,
@@ -104,7 +105,7 @@ fn parks(layout: &Layout<'_>, at: At) -> bool {
     }
 }
 
-/// Whether a place is parked when its own account is used up.
+/// Returns whether a node is parked when it exceeds its own restart limit.
 fn has_account(layout: &Layout<'_>, at: At) -> bool {
     match layout.places[at].what {
         What::Supervisor(_) => false,

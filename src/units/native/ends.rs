@@ -1,8 +1,8 @@
-//! Ends that end more: `auto_shutdown` and `essential`.
+//! Implements `auto_shutdown` and `essential`, by which a child's exit also stops its supervisor or the tree.
 //!
-//! They ask for an end by itself that is not followed by a restart. `ExecStopPost=` is executed at every end, tells how
-//! the process ended, and while it runs a stop or restart by systemd still has its job: without one the end was the
-//! child's own. `woodward units ended` is told which ends are final, the first word that fits decides.
+//! Both apply only when the child exits on its own and is not restarted. `ExecStopPost=` runs
+//! `woodward units ended` after every exit. If the unit has no job at that time, systemd did not stop it. The
+//! command's arguments are patterns that say which exits are final; the first match decides.
 
 use woodward_engine::spec::{AutoShutdown, Ends, Restart, Status};
 
@@ -11,7 +11,7 @@ use super::layout::{At, Layout, Place, What};
 use super::worker::{CLEAN, written};
 use crate::units::{Options, Section, Unit, escape};
 
-/// Writes what the end of a child ends.
+/// Adds the lines that stop the supervisor or the tree after a child's final exit.
 pub fn lines(layout: &Layout<'_>, at: At, options: &Options, unit: &mut Unit) {
     let place = &layout.places[at];
     let Some((parent, supervisor)) = layout.above(at) else { return };
@@ -37,8 +37,9 @@ pub fn lines(layout: &Layout<'_>, at: At, options: &Options, unit: &mut Unit) {
     }
 }
 
-/// Which ends are not followed by a restart: `final=` and `lives=`, then result, how the process ended, and with what.
-/// Without any word all are.
+/// Returns the patterns that classify a child's exits: `final=` for those without a restart, and `lives=` for
+/// the others. A pattern is `SERVICE_RESULT:EXIT_CODE:EXIT_STATUS`. An empty list means that every exit is
+/// final.
 fn finals(place: &Place<'_>) -> Vec<String> {
     let none = Ends::default();
     let ends = match place.what {
@@ -55,7 +56,7 @@ fn finals(place: &Place<'_>) -> Vec<String> {
     match place.child.map(|child| child.restart) {
         Some(Restart::Temporary) => return Vec::new(),
         Some(Restart::Transient) => {
-            // A signal that we would stop it by is a success for systemd too.
+            // systemd also reports the stop signal as a success, but it is a crash here.
             let ours = [libc::SIGKILL, ends.stop_signal].into_iter().filter(|signal| *signal > 0);
             let crashes = (CLEAN.into_iter().chain(ours).map(Status::Signal)).filter(|status| {
                 !ends.success.contains(status) && !matches!(place.what, What::Supervisor(_))

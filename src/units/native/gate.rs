@@ -1,13 +1,16 @@
-//! Restarts: systemd does them, and asks before each start.
+//! Admission: systemd performs the restarts, and asks woodward before each start.
 //!
-//! `ExecCondition=` of every child is `woodward units admit`, told where the account of its supervisor lies and what the
-//! tree says of its restarts ([`Terms`]). So a crash, with all that restarts because of it, is counted before anything
-//! starts; the restart that is one too many is not carried out; and a back-off is a unit that is *activating*, which says
-//! in its status how long. The decisions are the engine's (`woodward_engine::account`).
+//! The `ExecCondition=` of every child runs `woodward units admit`, with the directory of its supervisor's
+//! restart budget and the child's restart settings ([`Terms`]). The engine makes the decisions
+//! (`woodward_engine::account`). As a result:
 //!
-//! The account lies in the runtime directory of the anchor and goes with it: a new incarnation begins with an empty one.
-//! A supervisor that gives up ends by a signal: below a supervisor that restarts it, it is restarted and counted; else it
-//! has failed. Before it is over its `ExecStopPost=` stops what is left below.
+//! * A crash and all the restarts that it causes are counted before anything starts.
+//! * The restart that would exceed the limit does not happen.
+//! * During a backoff the unit is *activating*, and its status shows the delay.
+//!
+//! The restart budget is stored in the anchor's runtime directory, so each run of a supervisor starts with an
+//! empty one. When a supervisor gives up, its anchor is killed by a signal and its `ExecStopPost=` stops the
+//! remaining children. Its parent then restarts it and counts the restart, or it stays failed.
 
 use woodward_engine::account::Terms;
 use woodward_engine::spec::{Backoff, Exhausted, InitialStart, Limit, Restart, Strategy, Supervisor};
@@ -15,10 +18,10 @@ use woodward_engine::spec::{Backoff, Exhausted, InitialStart, Limit, Restart, St
 use super::layout::{At, Layout, Place, What};
 use crate::units::{Options, Scope, Section, Unit, escape};
 
-/// By this signal an anchor is told that its supervisor has given up: no other end is like it.
+/// The signal that kills an anchor when its supervisor gives up. No other exit uses it.
 pub const GAVE_UP: &str = "SIGUSR1";
 
-/// Says in the unit of a child who is asked before it starts.
+/// Adds the admission check to a child's unit.
 pub fn of_child(layout: &Layout<'_>, at: At, options: &Options, unit: &mut Unit) {
     let Some((parent, supervisor)) = layout.above(at) else { return };
     let above = &layout.places[parent];
@@ -28,13 +31,14 @@ pub fn of_child(layout: &Layout<'_>, at: At, options: &Options, unit: &mut Unit)
     let command = verb("admit", above, &format!("%n {terms}"), options);
     let rule = "enforces the supervisor's restart limit (intensity within period) and waits for the backoff";
     unit.set(Section::Service, "ExecCondition", command, "intensity", rule);
+    // The admission command uses sd_notify to extend the start timeout and set the status.
     if unit.values(Section::Service, "NotifyAccess").next().is_none() {
-        let rule = "lets the start condition report how long the start is delayed and why it fails";
+        let rule = "lets the ExecCondition= command tell systemd how long the start is delayed";
         unit.set(Section::Service, "NotifyAccess", "exec", "", rule);
     }
 }
 
-/// What an anchor does when its supervisor gives up.
+/// Adds the lines that an anchor needs when its supervisor gives up.
 pub fn of_anchor(place: &Place<'_>, supervisor: &Supervisor, options: &Options, unit: &mut Unit) {
     let mut words = Vec::new();
     words.extend((supervisor.strategy == Strategy::SimpleOneForOne).then(|| "pool".to_owned()));
@@ -44,14 +48,15 @@ pub fn of_anchor(place: &Place<'_>, supervisor: &Supervisor, options: &Options, 
     let command = verb("close", place, &words.join(" "), options);
     let rule = "when the supervisor gives up, its remaining children stop in reverse order";
     unit.set(Section::Service, "ExecStopPost", command, "exhausted", rule);
-    unit.set(Section::Service, "TimeoutStopSec", "infinity", "", "each child has its own timeout");
+    unit.set(Section::Service, "TimeoutStopSec", "infinity", "", "the supervisor waits for its children, each of which has its own stop timeout");
     if place.parent.is_none() || supervisor.exhausted == Exhausted::Park {
         let rule = "a supervisor that gave up stays down until an operator starts it";
         unit.set(Section::Service, "RestartPreventExitStatus", GAVE_UP, "exhausted", rule);
     }
 }
 
-/// `woodward units VERB STATE WORDS`: what it is asked holds for the account of this supervisor.
+/// Formats the command line `woodward units COMMAND STATE WORDS`, where `STATE` is this supervisor's state
+/// directory.
 pub fn verb(verb: &str, supervisor: &Place<'_>, words: &str, options: &Options) -> String {
     let prefix = if options.scope == Scope::System { "+" } else { "" };
     let program = options.program.display().to_string();
@@ -70,14 +75,14 @@ fn terms(layout: &Layout<'_>, at: At, supervisor: &Supervisor) -> Terms {
     }
 }
 
-/// The delays of a child, if it has any.
+/// Returns a child's backoff, or `None` if it has no delay or is never restarted.
 pub fn backoff<'p>(place: &Place<'p>) -> Option<&'p Backoff> {
     let child = place.child.filter(|child| child.restart != Restart::Temporary)?;
     child.backoff.as_ref().filter(|backoff| !backoff.first.min(backoff.max).is_zero())
 }
 
 impl Place<'_> {
-    /// Its own account of restarts.
+    /// Returns the worker's own restart limit, if it has one.
     pub fn limit(&self) -> Option<&Limit> {
         match self.what {
             What::Worker(worker) | What::Template(worker) => worker.limit.as_ref(),

@@ -1,6 +1,8 @@
-//! Where every child of a tree stands: its unit, its neighbours, what lies below it. Read by all rules of the native way.
+//! A tree flattened into a list of nodes, each with its unit name, ancestors and children. All rules of
+//! native mode read it.
 //!
-//! Places are numbered in the order of start (an anchor, then what is below it), so that a subtree is a range.
+//! Nodes are numbered in start order (an anchor, then everything below it), so each subtree is a contiguous
+//! range.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -14,62 +16,63 @@ use crate::plan::Plan;
 use crate::units::Options;
 use crate::units::names::Names;
 
-/// The number of a place.
+/// The index of a node in a [`Layout`].
 pub type At = usize;
 
-/// A tree, flat.
+/// A flattened tree.
 pub struct Layout<'p> {
-    /// In start order, the root first.
+    /// The nodes in start order, the root first.
     pub places: Vec<Place<'p>>,
-    /// The time for stopping all of it.
+    /// The timeout for stopping the whole tree.
     pub deadline: Option<Duration>,
-    /// A cluster says where it runs.
+    /// Whether a cluster decides on which host the tree runs.
     pub is_group: bool,
 }
 
 /// A child of the tree, or its root.
 pub struct Place<'p> {
-    /// Path from the root.
+    /// The path from the root.
     pub path: String,
-    /// Name of its unit without the ending.
+    /// The name of the node's unit without its type suffix.
     pub stem: String,
-    /// Name of its unit.
+    /// The full name of the node's unit.
     pub unit: String,
-    /// Above it; `None`: it is the root.
+    /// The node's supervisor, or `None` for the root.
     pub parent: Option<At>,
-    /// All above it, the root first.
+    /// All supervisors above the node, the root first.
     pub ancestors: Vec<At>,
-    /// Its place in the list of its supervisor.
+    /// The node's position among its siblings.
     pub nth: usize,
-    /// The siblings it is after, directly or not, in the order of the list. Empty in a list.
+    /// The siblings that the node depends on, directly or indirectly, in list order. Empty unless the
+    /// supervisor has `order = "dependencies"`.
     needs: Vec<At>,
-    /// Directly below it.
+    /// The node's direct children.
     pub children: Vec<At>,
-    /// It and all below it.
+    /// The indices of the node and all its descendants.
     pub range: Range<At>,
-    /// As what its supervisor knows it; `None`: it is the root.
+    /// The child specification in the node's supervisor, or `None` for the root.
     pub child: Option<&'p Child>,
-    /// What it is.
+    /// The kind of node, with its specification.
     pub what: What<'p>,
-    /// What its file says of it, if it is a supervisor.
+    /// A supervisor's description from the tree file.
     pub description: Option<&'p str>,
-    /// Its sockets are started instead of it.
+    /// Whether the node's sockets are started instead of its service, which then starts on demand.
     pub lazy: bool,
 }
 
-/// Kinds of places.
+/// The kind of a node.
 #[derive(Clone, Copy)]
 pub enum What<'p> {
-    /// Its unit is an anchor.
+    /// A supervisor, whose unit is an anchor.
     Supervisor(&'p Supervisor),
-    /// Its unit is a service.
+    /// A worker, whose unit is a service.
     Worker(&'p spec::Worker),
-    /// Its unit is a template.
+    /// The worker of a pool, whose unit is a template.
     Template(&'p spec::Worker),
 }
 
 impl<'p> Layout<'p> {
-    /// Lays out a tree.
+    /// Flattens a tree.
     pub fn of(plan: &'p Plan, options: &Options) -> Layout<'p> {
         let mut layout = Layout {
             places: Vec::with_capacity(plan.workers.len() + plan.supervisors.len()),
@@ -141,7 +144,7 @@ impl<'p> Layout<'p> {
         at
     }
 
-    /// The supervisor of a place, and what is said of it.
+    /// Returns the index and specification of a node's supervisor.
     pub fn above(&self, at: At) -> Option<(At, &'p Supervisor)> {
         let parent = self.places[at].parent?;
         match self.places[parent].what {
@@ -150,7 +153,7 @@ impl<'p> Layout<'p> {
         }
     }
 
-    /// The strategy of a supervisor.
+    /// Returns a supervisor's strategy, or `None` for a worker.
     pub fn strategy(&self, at: At) -> Option<Strategy> {
         match self.places[at].what {
             What::Supervisor(supervisor) => Some(supervisor.strategy),
@@ -158,12 +161,12 @@ impl<'p> Layout<'p> {
         }
     }
 
-    /// Whether its unit is a template.
+    /// Returns whether a node's unit is a template.
     pub fn is_template(&self, at: At) -> bool {
         matches!(self.places[at].what, What::Template(_))
     }
 
-    /// Names of units, as a value that is a list.
+    /// Returns the unit names of these nodes, separated by spaces.
     pub fn units(&self, places: impl IntoIterator<Item = At>) -> String {
         let mut text = String::new();
         for at in places {
@@ -175,7 +178,8 @@ impl<'p> Layout<'p> {
         text
     }
 
-    /// The siblings behind which a place starts: all elder ones, or by dependencies all it is after.
+    /// Returns the siblings that start before a node: all earlier ones or, with `order = "dependencies"`,
+    /// those that it depends on.
     pub fn elders(&self, at: At) -> Vec<At> {
         let Some((parent, supervisor)) = self.above(at) else { return Vec::new() };
         let siblings = &self.places[parent].children;
@@ -185,7 +189,7 @@ impl<'p> Layout<'p> {
         }
     }
 
-    /// Notes for the children of a supervisor which siblings each is after, directly or not.
+    /// Computes the direct and indirect dependencies of each of a supervisor's children.
     fn find_needs(&mut self, supervisor: At) {
         let siblings = self.places[supervisor].children.clone();
         let child = |at: At| self.places[at].child;
@@ -208,7 +212,8 @@ impl<'p> Layout<'p> {
         }
     }
 
-    /// The siblings whose crash restarts a place: by the strategy, and never a temporary one, for which nobody restarts.
+    /// Returns the siblings whose crash restarts this node under the supervisor's strategy. A temporary
+    /// sibling never causes a restart.
     pub fn drags(&self, at: At) -> Vec<At> {
         let Some((parent, supervisor)) = self.above(at) else { return Vec::new() };
         let mut group = match supervisor.strategy {
@@ -222,7 +227,7 @@ impl<'p> Layout<'p> {
 }
 
 impl Layout<'_> {
-    /// The siblings that the crash of a place restarts: [`Layout::drags`] the other way round.
+    /// Returns the siblings that this node's crash restarts. This is the inverse of [`Layout::restarted_by`].
     pub fn dragged(&self, at: At) -> Vec<At> {
         let Some((parent, supervisor)) = self.above(at) else { return Vec::new() };
         if self.places[at].is(Restart::Temporary) {
@@ -244,7 +249,7 @@ impl Layout<'_> {
 }
 
 impl Place<'_> {
-    /// A person starts it, not its supervisor.
+    /// Returns whether the node is started only manually, and not by its supervisor.
     pub fn is_manual(&self) -> bool {
         match self.what {
             What::Supervisor(supervisor) => supervisor.manual,
@@ -252,28 +257,29 @@ impl Place<'_> {
         }
     }
 
-    /// Whether it has this restart type. The root has none.
+    /// Returns whether the node has this restart type. The root has none.
     pub fn is(&self, restart: Restart) -> bool {
         self.child.is_some_and(|child| child.restart == restart)
     }
 
-    /// Whether its end counts for the `auto_shutdown` of this supervisor.
+    /// Returns whether the node's exit counts for this supervisor's `auto_shutdown`.
     pub fn is_significant(&self, supervisor: &Supervisor) -> bool {
         supervisor.auto_shutdown != AutoShutdown::Never && self.child.is_some_and(|child| child.significant)
     }
 
-    /// Its own name among the marks of its supervisor.
+    /// Returns the name of a supervisor's state directory. Backslashes become `+`, because each kind of value
+    /// would escape them differently.
     pub fn mark(&self) -> String {
         self.stem.replace('\\', "+")
     }
 
-    /// Where the marks and counts of a supervisor lie: gone with its anchor, so that a new incarnation begins anew. In
-    /// a value that takes specifiers; no backslash, which would have to be escaped in each kind of value.
+    /// Returns the path of a supervisor's state directory, for a value that expands specifiers. systemd
+    /// removes the directory when the anchor stops, which resets the restart budget.
     pub fn state(&self) -> String {
         format!("%t/{}", self.state_below_run())
     }
 
-    /// The same for `RuntimeDirectory=`.
+    /// Returns the state directory relative to the runtime directory, for `RuntimeDirectory=`.
     pub fn state_below_run(&self) -> String {
         format!("woodward-units/{}", self.mark())
     }

@@ -1,8 +1,8 @@
-//! Lines that every unit of the native way has.
+//! The lines that all native anchors and targets have in common.
 
 use crate::units::{Options, Section, Unit};
 
-/// What a unit is, for people.
+/// Adds `Description=` and `SourcePath=`.
 pub fn description(unit: &mut Unit, text: &str, options: &Options) {
     unit.set(
         Section::Unit,

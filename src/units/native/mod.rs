@@ -1,20 +1,21 @@
-//! Plain units: a service per worker, an anchor per supervisor, and nothing of ours that decides at run time.
+//! Native mode: renders a service for each worker and an anchor for each supervisor, so that no woodward
+//! daemon is needed.
 //!
 //! ```text
-//! layout      where every child stands
-//! order       After=, ….target   who starts behind whom
-//! strategy    PartOf=            who goes down and up with whom
+//! layout      the flattened tree
+//! order       After=, ….target   start and stop order
+//! strategy    PartOf=            which units restart together
 //! gate        ExecCondition=     intensity, period, exhausted, backoff, limit, retry_after
-//! ends        ExecStopPost=      auto_shutdown, essential
-//! boot        ExecStopPost=      initial_start
-//! supervisor  the anchor         an incarnation
-//! worker      Restart=           restart types and ends
+//! exits       ExecStopPost=      auto_shutdown, essential
+//! first_start ExecStopPost=      initial_start
+//! supervisor  the anchor         one run of a supervisor
+//! worker      Restart=           restart types and exit statuses
 //! ```
 //!
-//! Each worker and each supervisor has one file, and the tree has a target. What systemd does not know, how many restarts
-//! a whole group had and how long the next one waits, it asks `woodward units` about.
+//! Each worker and each supervisor has one file, and the tree has a target. systemd cannot count the restarts
+//! of a whole group or compute their backoff, so the units call `woodward units` for that.
 //!
-//! What a service runs, and when it is ready, is written by `service` and `readiness`.
+//! The `service` and `readiness` modules write what a service runs and when it is ready.
 
 mod boot;
 mod deviates;
@@ -36,7 +37,7 @@ use super::{Error, Options, Rendering, Unit, sockets, template};
 use crate::plan::Plan;
 use layout::{At, Layout, What};
 
-/// The units of a tree.
+/// Renders a tree as native units.
 pub fn render(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
     let layout = Layout::of(plan, options);
     let mut rendering = Rendering::default();
@@ -46,7 +47,7 @@ pub fn render(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
     Ok(rendering)
 }
 
-/// The units of a place: its own first, then those beside it.
+/// Renders the unit of one node, followed by its targets or sockets.
 fn place(plan: &Plan, options: &Options, layout: &Layout<'_>, at: At, rendering: &mut Rendering) {
     let place = &layout.places[at];
     let (mut unit, beside) = match place.what {

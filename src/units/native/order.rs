@@ -1,18 +1,19 @@
-//! Order of start and stop, by `After=`.
+//! Expresses start and stop order with `After=`.
 //!
-//! `After=` orders the jobs of one transaction, and not through a unit that has no job in it: between a, b and c in a
-//! row, nothing orders a and c while b is down. So a unit names *every* unit it starts behind, not the next one: its
-//! anchor and those above, and with each of them and itself the elder siblings; by dependencies, those it is `after`,
-//! directly or not. The stop is the reverse.
+//! `After=` orders only the jobs of one transaction, and is not transitive through a unit without a job: in a
+//! chain a, b, c, nothing orders a and c while b is down. So a unit lists *every* unit that starts before it:
+//! all anchors above it, and the predecessors of those anchors and of itself. Units stop in reverse order.
 //!
-//! The tree has a target behind everything in it: to start it is to wait until all is up. In large trees two more kinds
-//! of targets keep the lists short. They have no process, are up as long as their supervisor, and restart with whatever
-//! restarts what they stand for, so that they have a job whenever it matters:
+//! The tree has a target that is ordered after everything in it, so starting the target waits until the whole
+//! tree is up. In large trees, two more kinds of target keep the lists short:
 //!
-//! * a supervisor with more than [`BELOW`] units below it has one behind them all: to be behind such a supervisor is to be
-//!   behind anchor and target;
-//! * in a long list, one after every [`ROW`] children is behind them and the one before: a child names those of its row
-//!   and the target before.
+//! * A supervisor with more than [`MAX_LISTED_DESCENDANTS`] descendants has a target after all of them. Later
+//!   units list only its anchor and that target.
+//! * A long list of children is split into rows of [`ROW_LENGTH`], with a target after each row. A child
+//!   lists the earlier children of its row and the previous row's target.
+//!
+//! These targets are active as long as their supervisor. They restart along with the units that they
+//! represent, so that they have a job whenever ordering matters.
 
 use woodward_engine::spec::{Order, Strategy};
 
@@ -20,12 +21,12 @@ use super::layout::{At, Layout, What};
 use super::line;
 use crate::units::{Options, Section, Unit};
 
-/// So many children of a list know each other by name.
+/// The number of children in one row of a long list.
 const ROW: usize = 32;
-/// So many units below a supervisor are known by name to those behind it.
+/// The most descendants that a supervisor can have without getting its own target.
 const BELOW: usize = 8;
 
-/// Writes the order of a place.
+/// Adds a node's `After=` and `Before=` lines.
 pub fn lines(layout: &Layout<'_>, at: At, unit: &mut Unit) {
     let place = &layout.places[at];
     let mut before = Vec::new();
@@ -54,7 +55,7 @@ pub fn lines(layout: &Layout<'_>, at: At, unit: &mut Unit) {
     }
 }
 
-/// The targets of a supervisor.
+/// Returns a supervisor's ordering targets.
 pub fn targets(layout: &Layout<'_>, at: At, options: &Options) -> Vec<Unit> {
     let place = &layout.places[at];
     let What::Supervisor(supervisor) = place.what else { return Vec::new() };
@@ -74,7 +75,7 @@ pub fn targets(layout: &Layout<'_>, at: At, options: &Options) -> Vec<Unit> {
         );
         let mut behind = elders(layout, first);
         behind.extend(row.iter().flat_map(|&child| whole(layout, child)));
-        let rule = "starts after one row of the list and after the previous row";
+        let rule = "a long list of children is split into groups; this target is reached after its group and the previous one";
         unit.set(Section::Unit, "After", behind.join(" "), "", rule);
         let mut drags = layout.drags(next);
         if supervisor.strategy == Strategy::OneForAll {
@@ -114,14 +115,14 @@ fn target(layout: &Layout<'_>, at: At, name: &str, text: &str, options: &Options
 }
 
 fn part_of(layout: &Layout<'_>, above: &[At], drags: &[At], unit: &mut Unit) {
-    let rule = "has a job whenever the units that it represents have one";
+    let rule = "this target stops and restarts with the units that it orders, so that the order also applies to restarts";
     unit.set(Section::Unit, "PartOf", layout.units(above.iter().copied()), "", rule);
     if !drags.is_empty() {
         unit.set(Section::Unit, "PartOf", layout.units(drags.iter().copied()), "strategy", rule);
     }
 }
 
-/// The elder siblings of a place, as short as it can be said.
+/// Returns the shortest list of units that orders a node after its predecessors.
 fn elders(layout: &Layout<'_>, at: At) -> Vec<String> {
     let Some((parent, supervisor)) = layout.above(at) else { return Vec::new() };
     if supervisor.order == Order::Dependencies {
@@ -135,12 +136,13 @@ fn elders(layout: &Layout<'_>, at: At) -> Vec<String> {
     before.into_iter().chain(named).collect()
 }
 
-/// The whole tree, and a supervisor with much below it.
+/// Returns whether a supervisor has a target. The root and large subtrees do.
 fn has_target(layout: &Layout<'_>, at: At) -> bool {
     layout.places[at].parent.is_none() || layout.places[at].range.len() > BELOW + 1
 }
 
-/// A place with all below it. Templates are no units.
+/// Returns the units that represent a node and its descendants. Templates are left out, because they cannot
+/// be named in a dependency.
 fn whole(layout: &Layout<'_>, at: At) -> Vec<String> {
     let place = &layout.places[at];
     match place.what {
@@ -156,7 +158,7 @@ fn whole(layout: &Layout<'_>, at: At) -> Vec<String> {
     }
 }
 
-/// The rows of a list; by dependencies there is one.
+/// Splits a supervisor's children into rows. With `order = "dependencies"` there is only one row.
 fn rows<'l>(layout: &'l Layout<'_>, at: At) -> impl Iterator<Item = &'l [At]> {
     let children = &layout.places[at].children;
     let listed = matches!(layout.places[at].what, What::Supervisor(s) if s.order == Order::Listed);
@@ -167,7 +169,7 @@ fn row_name(layout: &Layout<'_>, at: At, n: usize) -> String {
     format!("{}-row{}.target", layout.places[at].stem, n + 1)
 }
 
-/// The names of a supervisor's targets.
+/// Returns the names of a supervisor's targets, separated by spaces.
 pub fn names(layout: &Layout<'_>, at: At) -> String {
     let rows = rows(layout, at).count();
     let rows = (0..rows.saturating_sub(1)).map(|n| row_name(layout, at, n));
@@ -175,8 +177,10 @@ pub fn names(layout: &Layout<'_>, at: At) -> String {
     rows.chain(own).collect::<Vec<_>>().join(" ")
 }
 
-/// The workers that a place cannot do without: below siblings of itself and of those above it, by dependencies those it
-/// is after, by list, under `rest_for_one` and `one_for_all`, those before it. The rule of the engine's `relies_on`.
+/// Returns the workers that a node relies on, by the same rule as the engine's `relies_on`.
+///
+/// They are all workers in the predecessors of the node and of its ancestors. Under listed order,
+/// predecessors count only with `rest_for_one` and `one_for_all`.
 pub fn relied(layout: &Layout<'_>, at: At) -> Vec<At> {
     let mut found = Vec::new();
     for &step in layout.places[at].ancestors.iter().chain([&at]) {
@@ -192,7 +196,7 @@ pub fn relied(layout: &Layout<'_>, at: At) -> Vec<At> {
     found
 }
 
-/// Everything that starts behind a place.
+/// Returns the nodes that start after one of this node's ancestors, except templates.
 fn later(layout: &Layout<'_>, at: At) -> Vec<At> {
     let mut found = Vec::new();
     for &step in &layout.places[at].ancestors {

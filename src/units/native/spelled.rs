@@ -1,8 +1,9 @@
-//! Units of a tree in the words that readers of units know.
+//! Expands generated units into the form that the importer reads.
 //!
-//! What a unit tells `woodward units admit` and its like is a matter between the two. The import looks for it where
-//! anybody would say it, in helpers: a meter that is told intensity and period, a delay that is told the back-off. So
-//! before units are read these lines are spelled out; all others stay at their places.
+//! A generated unit passes its restart settings as arguments to `woodward units admit` and similar commands.
+//! The importer expects them in helper units: a *meter* with the intensity and period, a *delay* with the
+//! backoff, and so on. This module replaces those calls with such helper units. All other lines keep their
+//! line numbers.
 
 use std::str::FromStr;
 
@@ -12,7 +13,8 @@ use woodward_engine::spec::Exhausted;
 use super::UP;
 use crate::units::escape;
 
-/// The unit of this name, and the helpers that its lines stand for. Units of others stay as they are.
+/// Returns the rewritten unit followed by its helper units, as `(name, text)` pairs. A unit that woodward did
+/// not generate is returned unchanged.
 pub fn out(name: &str, text: &str) -> Vec<(String, String)> {
     let Some(path) = text.lines().rev().find_map(|line| line.strip_prefix("Path=")) else {
         return vec![(name.to_owned(), text.to_owned())];
@@ -26,7 +28,7 @@ pub fn out(name: &str, text: &str) -> Vec<(String, String)> {
     let mut lines = Vec::new();
     for line in text.lines() {
         let Some((verb, state, words)) = asked(line) else {
-            // Where there is a sandbox it says nothing more.
+            // `PrivateMounts=yes` accompanies other sandbox settings and adds nothing to import.
             lines.push(if line == "PrivateMounts=yes" { String::new() } else { line.to_owned() });
             continue;
         };
@@ -86,7 +88,7 @@ pub fn out(name: &str, text: &str) -> Vec<(String, String)> {
     helpers
 }
 
-/// Verb, account and further words of a line that asks woodward.
+/// Splits a line that calls `woodward units` into the command, the state directory and the other arguments.
 fn asked(line: &str) -> Option<(&str, &str, &str)> {
     let (key, value) = line.split_once('=')?;
     let (_, words) = value.split_once(" units ").filter(|_| key.starts_with("Exec"))?;

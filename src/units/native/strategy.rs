@@ -1,18 +1,19 @@
-//! Who goes down and up with whom, by `PartOf=`.
+//! Expresses restart strategies with `PartOf=`.
 //!
-//! `PartOf=` follows a stop and an automatic restart, in one transaction, but not through a unit that is down. So a unit
-//! names *every* supervisor above it, and every sibling whose crash restarts it: under `rest_for_one` the elder ones,
-//! under `one_for_all` all. A temporary sibling restarts nobody.
+//! `PartOf=` propagates stops and automatic restarts within one transaction, but not through an inactive
+//! unit. So a unit lists *every* supervisor above it and every sibling whose crash restarts it: the
+//! predecessors under `rest_for_one`, and all siblings under `one_for_all`. A temporary sibling causes no
+//! restarts.
 //!
-//! Who is down is not restarted by `PartOf=`: a transient child that has ended is started again with its group, and a
-//! temporary one that went down with it is not, by `woodward units admit`.
+//! `woodward units admit` handles two remaining cases. It starts a transient child that had exited again with
+//! its group, and it keeps a temporary child down after a group restart.
 //!
-//! The tree and its target are part of each other: to stop or restart one is to stop or restart the other.
+//! The root anchor and its target are `PartOf=` each other, so stopping or restarting either affects both.
 
 use super::layout::{At, Layout, Place};
 use crate::units::{Section, Unit};
 
-/// Writes with whom a place goes down and up.
+/// Adds a node's `PartOf=` lines.
 pub fn lines(layout: &Layout<'_>, at: At, unit: &mut Unit) {
     let place = &layout.places[at];
     let drags = layout.drags(at);

@@ -1,8 +1,8 @@
-//! A supervisor: its anchor, a process that does nothing and stands for it.
+//! Renders a supervisor as an anchor: a unit whose process only sleeps.
 //!
-//! The anchor's start is the beginning of an incarnation, its end the supervisor's end: `Restart=` says what becomes of
-//! it, and its automatic restart is followed by everything below. It wants its children, so that all of them start,
-//! those too that had ended.
+//! The anchor runs exactly as long as the supervisor does. Its `Restart=` is the supervisor's restart type,
+//! and its restart propagates to everything below it. It has `Wants=` on its children, so that all of them
+//! start with it, including those that had exited.
 
 use woodward_engine::spec::{Restart, Supervisor};
 
@@ -10,10 +10,11 @@ use super::layout::{At, Layout};
 use super::{gate, line, worker};
 use crate::units::{Options, Scope, Section, Unit, slices};
 
-/// The calls of a program that sleeps.
+/// The system calls that `sleep` needs.
 const SLEEPS: &str = "@default @basic-io @file-system @signal @io-event madvise mprotect mremap";
 
-/// The anchor of a supervisor; order, strategy and meter of the supervisor above are others' to write.
+/// Builds a supervisor's anchor. Other modules add the order, strategy and admission lines that come from its
+/// parent.
 pub fn anchor(layout: &Layout<'_>, at: At, supervisor: &Supervisor, options: &Options) -> Unit {
     let place = &layout.places[at];
     let mut unit = Unit::new(place.unit.clone(), place.path.clone());
@@ -31,7 +32,7 @@ pub fn anchor(layout: &Layout<'_>, at: At, supervisor: &Supervisor, options: &Op
     }
     let targets = super::order::names(layout, at);
     if !targets.is_empty() {
-        let rule = "the units that order its children stay active as long as the supervisor does";
+        let rule = "the targets that order the children stay active as long as the supervisor does";
         unit.set(Section::Unit, "Wants", targets, "", rule);
     }
     if place.parent.is_none() && options.scope == Scope::System {
@@ -55,8 +56,9 @@ pub fn anchor(layout: &Layout<'_>, at: At, supervisor: &Supervisor, options: &Op
         "stores the restart count, which is discarded when the supervisor stops",
     );
     if options.scope == Scope::System {
-        // No mounts, and a short list of calls: either costs each start some milliseconds. Not only those that a `sleep`
-        // in C needs: some distributions have one in Rust. Nobody's `sleep` dies of a call that it can do without.
+        // Mounts and long system call lists each add milliseconds to every start, so avoid both. The list
+        // also covers distributions whose `sleep` is written in Rust. Other calls fail with EPERM instead of
+        // killing the process.
         for (key, value) in [
             ("NoNewPrivileges", "yes"),
             ("CapabilityBoundingSet", ""),
@@ -64,7 +66,7 @@ pub fn anchor(layout: &Layout<'_>, at: At, supervisor: &Supervisor, options: &Op
             ("SystemCallFilter", SLEEPS),
             ("SystemCallErrorNumber", "EPERM"),
         ] {
-            unit.set(Section::Service, key, value, "", "the placeholder process only sleeps");
+            unit.set(Section::Service, key, value, "", "hardening: the placeholder process only sleeps, so it needs no privileges");
         }
     }
     worker::restart(place.child.map_or(Restart::Permanent, |child| child.restart), &mut unit);

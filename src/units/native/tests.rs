@@ -1,4 +1,5 @@
-//! The lines of supervision, on small trees. What they do is tried on a real systemd: `tests/systemd/units`.
+//! Tests of the supervision lines generated for small trees. `tests/systemd/units` checks their behaviour on
+//! a real systemd.
 
 use std::path::PathBuf;
 
@@ -6,7 +7,7 @@ use super::*;
 use crate::tree;
 use crate::units::{Mode, Release, Scope, Section};
 
-/// The units of a tree by OTP's defaults; `children` is what stands behind its first line.
+/// Renders a tree with OTP's defaults. `children` is the rest of the tree file.
 fn units(children: &str, release: u32) -> Vec<Unit> {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("t.toml");
@@ -36,7 +37,7 @@ fn abc(strategy: &str, keys: &str) -> Vec<Unit> {
     units(&format!("strategy = \"{strategy}\"\n{children}"), 252)
 }
 
-/// The words of all lines of a key, sorted.
+/// Returns the words of all lines with this key, sorted.
 fn words(units: &[Unit], name: &str, section: Section, key: &str) -> Vec<String> {
     let unit = units.iter().find(|unit| unit.name == name).unwrap_or_else(|| panic!("there is no {name}"));
     let mut words: Vec<String> =
@@ -113,7 +114,7 @@ fn each_service_and_supervisor_has_one_file_and_the_tree_a_target() {
     assert_eq!(names, ["t.service", "t.target", "t-a.service", "t-s.service", "t-s-c.service"]);
 }
 
-/// The units of a whole tree file, by the way that fits it.
+/// Renders a complete tree file in auto mode.
 fn chosen(text: &str) -> Rendering {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("t.toml");

@@ -1,20 +1,23 @@
-//! A worker: when systemd restarts it.
+//! Expresses a worker's restart type with `Restart=` and the exit status lists.
 //!
-//! Restart types are `Restart=`; what systemd calls clean and the tree does not is told apart. A normal exit is exit 0 or
-//! one of `success_exit_status`. Every signal that is not ours is a crash; systemd calls SIGTERM, SIGHUP, SIGINT and
-//! SIGPIPE clean, so a transient child is restarted after them by force. The signal by which we ask a child to stop must
-//! not leave its unit failed, and must be a crash when a stranger sends it: a success, and forced.
+//! In a tree, a normal exit is status 0 or one of `success_exit_status`, and any signal that woodward did not
+//! send is a crash. Two corrections make systemd agree:
+//!
+//! * systemd treats SIGTERM, SIGHUP, SIGINT and SIGPIPE as clean, so a transient child gets a forced restart
+//!   after them.
+//! * The stop signal must not leave the unit failed, but is a crash if another process sends it. It is
+//!   therefore listed both as a success and as forcing a restart.
 
 use woodward_engine::spec::{Child, Restart, Shutdown, Status, Worker};
 
 use crate::diagnostic::quantities;
 use crate::units::{Section, Unit};
 
-/// Signals that systemd calls clean: SIGHUP, SIGINT, SIGPIPE, SIGTERM.
+/// The signals that systemd treats as a clean exit: SIGHUP, SIGINT, SIGPIPE and SIGTERM.
 pub const CLEAN: [i32; 4] = [1, 2, 13, 15];
 const SIGKILL: i32 = 9;
 
-/// Writes when a worker restarts.
+/// Adds the lines that decide when a worker restarts.
 pub fn lines(child: &Child, worker: &Worker, unit: &mut Unit) {
     restart(child.restart, unit);
     if worker.oneshot {
@@ -39,26 +42,26 @@ pub fn lines(child: &Child, worker: &Worker, unit: &mut Unit) {
         Restart::Transient => clean.chain(strange).filter(|status| !ends.success.contains(status)).collect(),
         Restart::Permanent | Restart::Temporary => Vec::new(),
     };
-    // Not allowed for a one-shot, and not needed: to it every signal is a failure.
+    // systemd does not allow this for a one-shot, and does not need it: there, every signal is a failure.
     force.extend(ends.force.iter().filter(|_| child.restart != Restart::Temporary && !worker.oneshot));
     let lists: [(&'static str, &[Status], &'static str, &'static str); 3] = [
         (
             "SuccessExitStatus",
             &success,
             "success_exit_status",
-            "statuses that are normal exits besides 0, including the stop signal",
+            "these statuses count as a normal exit, like 0; the stop signal is included so that a stop is not a failure",
         ),
         (
             "RestartPreventExitStatus",
             &ends.prevent,
             "restart_prevent_exit_status",
-            "a restart cannot help, so the service stays down regardless of its restart type",
+            "after these exit statuses the service stays down, regardless of its restart type",
         ),
         (
             "RestartForceExitStatus",
             &force,
             "restart",
-            "any signal other than the stop signal is a crash, as is restart_force_exit_status",
+            "these statuses cause a restart: those in restart_force_exit_status, and signals that systemd would treat as a clean exit",
         ),
     ];
     for (key, statuses, tree_key, rule) in lists {
@@ -69,7 +72,8 @@ pub fn lines(child: &Child, worker: &Worker, unit: &mut Unit) {
     }
 }
 
-/// Writes a restart type. There is no delay here: siblings stop at once, and back-off is waited for elsewhere.
+/// Adds the lines for a restart type. `RestartSec=` is 0 so that siblings stop at once; the admission command
+/// waits for the backoff.
 pub fn restart(restart: Restart, unit: &mut Unit) {
     let (value, rule) = match restart {
         Restart::Permanent => ("always", "a permanent child is restarted after every exit"),
@@ -78,7 +82,7 @@ pub fn restart(restart: Restart, unit: &mut Unit) {
     };
     unit.set(Section::Service, "Restart", value, "restart", rule);
     if restart != Restart::Temporary {
-        unit.set(Section::Service, "RestartSec", "0", "", "its restart group stops at once, without a delay");
+        unit.set(Section::Service, "RestartSec", "0", "", "systemd begins the restart at once; any backoff is applied by the ExecCondition= command");
     }
     unit.set(
         Section::Unit,
@@ -89,7 +93,7 @@ pub fn restart(restart: Restart, unit: &mut Unit) {
     );
 }
 
-/// An exit status as systemd writes it: a number, or the name of a signal.
+/// Formats an exit status in systemd's syntax: a number or a signal name.
 pub fn written(status: Status) -> String {
     match status {
         Status::Code(code) => code.to_string(),

@@ -1,19 +1,19 @@
-//! Units that never start together: where their order meets there is no circle, because one of the two jobs is a stop, and
-//! stops go first.
+//! Finds units that never start together. An ordering cycle through two such units is harmless, because one
+//! of the two jobs is a stop, and stops run first.
 
 use std::collections::BTreeSet;
 
 use super::graph::Edge;
 
-/// Who excludes whom, among the units of a graph.
+/// The mutual exclusions among the units of a graph.
 pub struct Exclusion {
-    /// Of each unit: itself, what it cannot be without, and the one unit that pulls it in.
+    /// For each unit: itself, the units that it requires, and the unit that pulls it in if there is only one.
     companions: Vec<BTreeSet<usize>>,
     conflicts: BTreeSet<(usize, usize)>,
 }
 
 impl Exclusion {
-    /// Out of everything that so many units say of one another.
+    /// Computes the exclusions from the dependencies among `units` units.
     pub fn new(units: usize, edges: &[Edge]) -> Exclusion {
         let mut companions: Vec<BTreeSet<usize>> = (0..units).map(|at| BTreeSet::from([at])).collect();
         let mut pulls: Vec<BTreeSet<usize>> = vec![BTreeSet::new(); units];
@@ -37,7 +37,7 @@ impl Exclusion {
         Exclusion { companions, conflicts }
     }
 
-    /// These two, or what only they come with, conflict.
+    /// Returns whether the two units, or their companions, conflict.
     pub fn holds(&self, one: usize, other: usize) -> bool {
         let theirs = &self.companions[other];
         one != other

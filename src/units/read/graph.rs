@@ -1,4 +1,4 @@
-//! Units seen together: who names whom, who starts behind whom, and what of that systemd adds by itself.
+//! The dependency graph of a set of units, including the ordering that systemd adds implicitly.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
@@ -12,73 +12,74 @@ use super::text::Assignment;
 use super::values::{self, INFINITY};
 use crate::diagnostic::{Diagnostic, Severity};
 
-/// Units and what binds them.
+/// A set of units and the dependencies between them.
 #[derive(Debug)]
 pub struct UnitGraph {
-    /// The release that reads them.
+    /// The systemd release that reads the units.
     pub release: Release,
-    /// Those that were asked for first, in that order; then the others.
+    /// The requested units, in the order given, followed by all others.
     pub units: Vec<Unit>,
-    /// What they say of one another, unit by unit.
+    /// The dependencies, sorted by the unit that declares them.
     pub edges: Vec<Edge>,
-    /// Who loads them.
+    /// The host and manager that load the units.
     pub host: Host,
     files: BTreeSet<String>,
     places: HashMap<String, usize>,
-    /// The edges that lead to each unit.
+    /// For each unit, the indices of the edges that lead to it.
     naming: Vec<Vec<usize>>,
     after: Vec<BTreeMap<usize, Option<usize>>>,
 }
 
-/// A unit of a graph.
+/// A unit in a graph.
 #[derive(Debug)]
 pub struct Unit {
-    /// As it was read.
+    /// The unit's file and drop-ins, as loaded.
     pub loaded: Loaded,
-    /// It was asked for; the others are there for reference.
+    /// Whether the unit was requested. The others are loaded only to resolve references.
     pub asked: bool,
-    /// What counts when it ends; of services.
+    /// The restart settings, if the unit is a service.
     pub service: Option<Service>,
 }
 
-/// One unit names another.
+/// A dependency of one unit on another.
 #[derive(Clone, Debug)]
 pub struct Edge {
-    /// Who says it.
+    /// The index of the unit that declares the dependency.
     pub from: usize,
-    /// `PartOf`.
+    /// The kind of dependency, such as `PartOf`.
     pub key: &'static str,
-    /// Whom: its name.
+    /// The name of the other unit.
     pub name: String,
-    /// The same, if it is in the graph.
+    /// The index of the other unit, if it is in the graph.
     pub to: Option<usize>,
-    /// Where; `None`: a link in a directory, or systemd itself.
+    /// The assignment and byte range that declare the dependency, or `None` if it comes from a link or is
+    /// implicit.
     pub at: Option<(Assignment, Range<usize>)>,
 }
 
-/// Where something is said: the bytes of a value. `None`: a link.
+/// An assignment and a byte range in its value, or `None` for a link.
 type Mention = Option<(Assignment, Range<usize>)>;
 
-/// When a service is started again.
+/// The type and restart settings of a service.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Service {
-    /// `Type=` as this release takes it.
+    /// The effective `Type=` in this release.
     pub kind: String,
-    /// `Restart=` as this release takes it.
+    /// The effective `Restart=` in this release.
     pub restart: String,
     /// `RestartSec=`.
     pub delay: Duration,
-    /// `RestartMode=direct`: nobody else is told.
+    /// Whether `RestartMode=direct` is in effect, so that dependents are not affected by a restart.
     pub direct: bool,
     /// `RemainAfterExit=`.
     pub remains: bool,
-    /// So many starts in this time, then none; `None`: no limit.
+    /// The start limit as burst and interval, or `None` if there is no limit.
     pub limit: Option<(u32, Duration)>,
-    /// A limit is written.
+    /// Whether the unit sets a start limit explicitly.
     pub limit_said: bool,
 }
 
-/// Dependencies of `[Unit]` that name units.
+/// The `[Unit]` keys that name other units.
 pub const DEPENDENCIES: &[&str] = &[
     "Wants",
     "Requires",
@@ -98,7 +99,7 @@ pub const DEPENDENCIES: &[&str] = &[
     "JoinsNamespaceOf",
 ];
 
-/// Values of `Type=`, and the release that brought each.
+/// The values of `Type=`, each with the release that introduced it.
 pub const TYPES: &[(&str, u32)] = &[
     ("simple", 0),
     ("exec", 240),
@@ -114,12 +115,13 @@ pub const TYPES: &[(&str, u32)] = &[
 pub const RESTARTS: &[&str] =
     &["no", "on-success", "on-failure", "on-abnormal", "on-watchdog", "on-abort", "always"];
 
-/// Its name in version 0.1.
+/// The name of this type in version 0.1.
 #[doc(hidden)]
 pub use UnitGraph as Scene;
 
 impl UnitGraph {
-    /// The asked units, every other unit of the search path, and whoever they name.
+    /// Builds the graph of the requested units, all other units on the search path, and every unit that they
+    /// name.
     pub fn new(search_path: &SearchPath, asked: &[String], release: Release) -> UnitGraph {
         let mut graph = UnitGraph {
             release,
@@ -152,51 +154,52 @@ impl UnitGraph {
         graph
     }
 
-    /// The place of a unit by one of its names.
+    /// Returns the index of a unit, given its name or an alias.
     pub fn find(&self, name: &str) -> Option<usize> {
         self.places.get(name).copied()
     }
 
-    /// Whether there is a file for a unit of this name, a template above all, though nobody names it.
+    /// Returns whether a unit file with this name exists, even if it is not in the graph, as is usual for
+    /// templates.
     pub fn has_file(&self, name: &str) -> bool {
         self.files.contains(name)
     }
 
-    /// The name of a unit.
+    /// Returns the name of a unit.
     pub fn name(&self, at: usize) -> &str {
         &self.units[at].loaded.name.full
     }
 
-    /// What a unit says by one of these keys.
+    /// Returns the dependencies that a unit declares with one of these keys.
     pub fn edges_from<'s>(&'s self, from: usize, keys: &'s [&str]) -> impl Iterator<Item = &'s Edge> {
         let first = self.edges.partition_point(|edge| edge.from < from);
         let own = self.edges[first..].iter().take_while(move |edge| edge.from == from);
         own.filter(move |edge| keys.contains(&edge.key))
     }
 
-    /// Its name in version 0.1.
+    /// The name of [`UnitGraph::edges_from`] in version 0.1.
     #[doc(hidden)]
     pub fn said<'s>(&'s self, from: usize, keys: &'s [&str]) -> impl Iterator<Item = &'s Edge> {
         self.edges_from(from, keys)
     }
 
-    /// Who names this unit by one of these keys.
+    /// Returns the dependencies on this unit that are declared with one of these keys.
     pub fn naming<'s>(&'s self, to: usize, keys: &'s [&str]) -> impl Iterator<Item = &'s Edge> {
         let all = self.naming.get(to).into_iter().flatten().filter_map(|index| self.edges.get(*index));
         all.filter(move |edge| edge.to == Some(to) && keys.contains(&edge.key))
     }
 
-    /// Whether `late` starts behind `early`, by their own words and systemd's.
+    /// Returns whether `late` is ordered directly after `early`, explicitly or implicitly.
     pub fn is_after(&self, late: usize, early: usize) -> bool {
         self.after[late].contains_key(&early)
     }
 
-    /// Those a unit starts behind; with the edge that says so, if one does.
+    /// Returns the units that `late` is ordered after, each with its edge if the ordering is explicit.
     pub fn elders(&self, late: usize) -> impl Iterator<Item = (usize, Option<&Edge>)> {
         self.after[late].iter().map(|(early, edge)| (*early, edge.map(|edge| &self.edges[edge])))
     }
 
-    /// Something about an edge, at its place.
+    /// Builds a warning located at an edge's declaration.
     pub fn at(&self, edge: &Edge, message: impl Into<String>) -> Diagnostic {
         match &edge.at {
             Some((assignment, range)) => assignment.at_value(Severity::Warning, range.clone(), message),
@@ -204,7 +207,7 @@ impl UnitGraph {
         }
     }
 
-    /// Something about a whole unit.
+    /// Builds a warning about a whole unit.
     pub fn about(&self, unit: usize, message: impl Into<String>) -> Diagnostic {
         let loaded = &self.units[unit].loaded;
         let first = loaded.assignments.first().map(|a| a.at_key(Severity::Warning, ""));
@@ -241,7 +244,7 @@ impl UnitGraph {
         self.units.push(Unit { loaded, asked, service });
     }
 
-    /// Other names that the asked units have once they are enabled, as far as no unit has them already.
+    /// Registers the `Alias=` names of the requested units, unless another unit already has the name.
     fn aliases(&mut self) {
         for at in (0..self.units.len()).filter(|at| self.units[*at].asked) {
             let loaded = &self.units[at].loaded;
@@ -253,7 +256,7 @@ impl UnitGraph {
         }
     }
 
-    /// Key, name and place of everything a unit names.
+    /// Returns the key, the unit name and the location of each of a unit's dependencies.
     fn named(&self, at: usize) -> Vec<(&'static str, String, Mention)> {
         let loaded = &self.units[at].loaded;
         let written = DEPENDENCIES.iter().flat_map(|key| {
@@ -269,7 +272,8 @@ impl UnitGraph {
         named.map(|(key, name, at)| Edge { from, key, to: self.find(&name), name, at }).collect()
     }
 
-    /// `After=`, `Before=`, and what systemd adds: targets behind what they want, services behind their sockets.
+    /// Computes the ordering from `After=`, `Before=` and systemd's implicit rules: a target starts after the
+    /// units that it pulls in, and a service after its socket.
     fn order(&mut self) {
         self.after = vec![BTreeMap::new(); self.units.len()];
         for (index, edge) in self.edges.iter().enumerate() {
@@ -310,15 +314,15 @@ impl UnitGraph {
         }
     }
 
-    /// A circle of units that each start behind the next; each is said once, the smallest place first.
+    /// Returns the ordering cycles. Each is listed once, beginning with its smallest index.
     pub fn circles(&self) -> Vec<Vec<usize>> {
         let exclusion = Exclusion::new(self.units.len(), &self.edges);
         let mut found: BTreeSet<Vec<usize>> = BTreeSet::new();
-        // 0: not seen, 1: on the way, 2: done.
+        // Depth-first search states: 0 is unvisited, 1 is on the current path, 2 is done.
         let mut state = vec![0; self.units.len()];
         for start in 0..self.units.len() {
             let mut way: Vec<(usize, Vec<usize>)> = Vec::new();
-            // Of two units that exclude each other one is always being stopped, and stops go first.
+            // Of two mutually exclusive units, one is always being stopped, and stops run first.
             let elders = |at: usize| {
                 let elders = self.after[at].keys().copied();
                 elders.filter(|elder| !exclusion.holds(at, *elder)).collect::<Vec<_>>()
@@ -359,7 +363,7 @@ impl UnitGraph {
 }
 
 impl Service {
-    /// What a service says of its end.
+    /// Reads a service's type and restart settings.
     pub fn of(loaded: &Loaded, release: Release) -> Service {
         let text = |key: &str, default: &str| loaded.text("Service", key, default);
         let known = |kind: &String| TYPES.iter().any(|(name, since)| name == kind && *since <= release.0);
@@ -399,12 +403,12 @@ impl Service {
         }
     }
 
-    /// It is started again by systemd when it crashes.
+    /// Returns whether systemd restarts the service after a crash.
     pub fn restarts(&self) -> bool {
         !matches!(&*self.restart, "no" | "on-success") && self.delay != INFINITY
     }
 
-    /// Crash after crash it comes to its limit.
+    /// Returns whether a crash loop is fast enough to reach the start limit.
     pub fn limit_is_reached(&self) -> bool {
         let fast = |(starts, interval): (u32, Duration)| {
             interval == INFINITY || self.delay.saturating_mul(starts) < interval

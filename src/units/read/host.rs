@@ -1,5 +1,5 @@
-//! What the specifiers mean that no name of a unit tells: the directories and the user of the manager that loads it, its
-//! host, the file it is read from.
+//! Expands the specifiers that do not come from a unit's name: the manager's directories and user, the host,
+//! and the unit file's path.
 
 use std::collections::BTreeMap;
 
@@ -7,18 +7,18 @@ use super::Loaded;
 use super::import::text::HOST;
 use super::specifiers::Percent;
 
-/// Whoever loads the units. What is not known of it is not in the map.
+/// The host and manager that load the units. Specifiers with an unknown value are absent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Host {
-    /// Where woodward is: a command that only systemd can read is read by `woodward units exec`.
+    /// The path of `woodward`, for imported commands that need `woodward units exec`.
     pub program: String,
-    /// `t` is what stands for `%t`.
+    /// The value of each specifier, keyed by its letter (`t` for `%t`).
     pub specifiers: BTreeMap<char, String>,
-    /// `LANG` and its like, as the manager gives them to every service.
+    /// The locale variables, such as `LANG`, that the manager passes to every service.
     pub locale: Vec<(String, String)>,
 }
 
-/// The same for every system manager.
+/// The specifier values that are the same for every system manager.
 const SYSTEM: &[(char, &str)] = &[
     ('t', "/run"),
     ('S', "/var/lib"),
@@ -32,25 +32,25 @@ const SYSTEM: &[(char, &str)] = &[
     ('g', "root"),
     ('G', "0"),
     ('h', "/root"),
-    // A tree knows its host by its short name.
+    // Both map to `${host}`, which in a tree is the short host name.
     ('H', HOST),
     ('l', HOST),
 ];
 
-/// They are another one on each host.
+/// The specifiers whose values differ from host to host.
 pub const OF_ONE_HOST: &str = "aABmMoqvwW";
 
 impl Default for Host {
     fn default() -> Host {
         let specifiers = SYSTEM.iter().map(|(c, value)| (*c, (*value).to_owned())).collect();
-        // Where nobody has said anything else.
+        // This is systemd's default locale.
         let locale = vec![("LANG".to_owned(), "C.UTF-8".to_owned())];
         Host { program: "/usr/bin/woodward".to_owned(), specifiers, locale }
     }
 }
 
 impl Host {
-    /// A value of a unit with all its specifiers filled in; why not, if one is not known here.
+    /// Expands all specifiers in a value. Fails with the reason if one has no known value.
     pub fn fill(&self, loaded: &Loaded, text: &str) -> Result<String, String> {
         let (mut out, mut at) = (String::new(), 0);
         for (range, what) in loaded.name.expand(text).1 {
@@ -78,7 +78,7 @@ impl Host {
         found.ok_or_else(|| match specifier {
             'b' => "%b changes at each boot".to_owned(),
             'd' => "%d: trees do not support credentials".to_owned(),
-            c => format!("%{c} is known only on the host"),
+            c => format!("the value of %{c} is known only on the target host"),
         })
     }
 }
@@ -102,6 +102,6 @@ mod tests {
         check("%m %z %", Ok("%i %z %"));
         check("%Y %y", Ok("/etc/systemd/system /etc/systemd/system/a@.service"));
         check("a%b", Err("%b changes at each boot"));
-        check("%v", Err("%v is known only on the host"));
+        check("%v", Err("the value of %v is known only on the target host"));
     }
 }

@@ -1,13 +1,14 @@
-//! Units read back, as systemd reads them: text, values, and what of several files makes one unit.
+//! Reads unit files as systemd does: their syntax, their values, and the merging of a unit file with its
+//! drop-ins.
 //!
 //! ```text
-//! bytes ─ text ─ Assignment (place of every character) ─┬─ keys: what the release does not know
-//!                                                       ├─ words, values: what it makes of the value
-//! search path (directories) ─ load: fragment + drop-ins ──────┴─ Loaded ─ lint, import
+//! bytes ─ text ─ Assignment (with source positions) ─┬─ keys: which keys a release knows
+//!                                                    ├─ quoting, values: parsing of values
+//! search path ─ load: unit file + drop-ins ──────────┴─ Loaded ─ lint, import
 //! ```
 //!
-//! Rules: `systemd.syntax(7)`, `systemd.unit(5)`, and what systemd 252 does where they are silent. Nothing here reads a
-//! disk: a [`SearchPath`] holds the files.
+//! The rules come from `systemd.syntax(7)` and `systemd.unit(5)` and, where those are silent, from the
+//! behaviour of systemd 252. This module does no I/O: a [`SearchPath`] holds the file contents.
 
 mod exclusion;
 pub mod host;
@@ -16,10 +17,10 @@ pub mod keys;
 pub mod lint;
 pub mod load;
 pub mod quoting;
-/// Its name in version 0.1.
+/// The name of this module in version 0.1.
 #[doc(hidden)]
 pub use graph as scene;
-/// Its name in version 0.1.
+/// The name of this module in version 0.1.
 #[doc(hidden)]
 pub use quoting as words;
 pub mod graph;
@@ -28,11 +29,11 @@ pub mod text;
 pub mod values;
 
 pub use graph::UnitGraph;
-/// Its name in version 0.1.
+/// The name of this type in version 0.1.
 #[doc(hidden)]
 pub use graph::UnitGraph as Scene;
 pub use host::Host;
-/// Its name in version 0.1.
+/// The name of this type in version 0.1.
 #[doc(hidden)]
 pub use load::SearchPath as Shelf;
 pub use load::{Entry, Loaded, SearchPath};

@@ -1,4 +1,4 @@
-//! What `%` specifiers mean on this host.
+//! Reads the values of systemd's `%` specifiers on this host.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,7 +7,8 @@ use std::path::Path;
 use crate::units::Scope;
 use crate::units::read::Host;
 
-/// This host, and the manager of the system or of who calls.
+/// Returns the specifier values and the locale of this host, for the system manager or the caller's user
+/// manager.
 pub fn read(scope: Scope) -> Host {
     let mut host = Host::default();
     if let Some(program) = std::env::current_exe().ok().and_then(|path| path.to_str().map(str::to_owned)) {
@@ -48,7 +49,7 @@ pub fn read(scope: Scope) -> Host {
     host
 }
 
-/// The directories and the name of a user's own manager.
+/// Returns the specifiers that differ for a user manager: the user, the group and their directories.
 fn of_user() -> Vec<(char, String)> {
     let set = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
     let id = |id: u32| id.to_string();
@@ -73,13 +74,13 @@ fn of_user() -> Vec<(char, String)> {
     ]
 }
 
-/// `%s`: the shell of the caller, who is root for the system.
+/// Returns the value of `%s`: the caller's shell. For the system manager, the caller is root.
 fn shell() -> Option<String> {
     let user = nix::unistd::User::from_uid(nix::unistd::getuid()).ok().flatten()?;
     Some(user.shell.display().to_string())
 }
 
-/// systemd's word for the architecture.
+/// Returns systemd's name for this CPU architecture.
 fn architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "x86-64",
@@ -90,7 +91,7 @@ fn architecture() -> &'static str {
     }
 }
 
-/// `NAME=value` lines of the first of these files that is there.
+/// Parses the `NAME=value` lines of the first of two files that can be read.
 fn pairs(first: &str, second: &str) -> BTreeMap<String, String> {
     let text = [first, second].into_iter().map(Path::new).find_map(|path| fs::read_to_string(path).ok());
     let text = text.unwrap_or_default();

@@ -1,4 +1,4 @@
-//! `systemd-analyze verify` on the units that were asked for: systemd itself knows best what it reads.
+//! Runs `systemd-analyze verify` on the requested units, because systemd is the authority on what it accepts.
 #![allow(clippy::disallowed_methods, reason = "a verb in the foreground waits for it; it is no service")]
 
 use std::collections::BTreeMap;
@@ -10,11 +10,12 @@ use crate::units::Scope;
 use crate::units::read::UnitGraph;
 use crate::units::read::lint::{Finding, verifier};
 
-/// Directories whose units this host runs.
+/// The directories of the units that are installed on this host.
 const INSTALLED: &[&str] =
     &["/etc/systemd", "/run/systemd", "/usr/lib/systemd", "/lib/systemd", "/usr/local/lib/systemd"];
 
-/// What it says beyond what was found; nothing where there is none, or one of another release than was asked for.
+/// Returns the findings of `systemd-analyze verify` that are not already in `found`. Returns none if the tool
+/// is missing or this host's release is not the target release.
 pub fn verify(graph: &UnitGraph, scope: Scope, found: &[Finding]) -> Vec<Finding> {
     if super::super::systemctl::release() != graph.release {
         return Vec::new();
@@ -24,7 +25,7 @@ pub fn verify(graph: &UnitGraph, scope: Scope, found: &[Finding]) -> Vec<Finding
     for unit in graph.units.iter().filter(|unit| unit.asked && !unit.loaded.masked) {
         let whole = |file: &String| Some((fs::canonicalize(file).ok()?, file.clone()));
         names.extend(unit.loaded.files.iter().filter_map(whole));
-        // An instance is verified beside its template.
+        // An instance has no file of its own, so pass its name in the template's directory.
         let first =
             unit.loaded.files.first().and_then(|file| fs::canonicalize(Path::new(file).parent()?).ok());
         files.extend(first.map(|directory| directory.join(&unit.loaded.name.full)));

@@ -1,5 +1,7 @@
-//! Command lines of units as commands of a tree. What only systemd does with them, filling in variables above all, is
-//! done here where the value is known, else at each start by `woodward units exec` in front.
+//! Converts the command lines of units to tree commands.
+//!
+//! Variables are expanded here if their values are known. Otherwise the command is wrapped in
+//! `woodward units exec`, which expands them at each start.
 
 use std::collections::BTreeMap;
 
@@ -7,35 +9,35 @@ use super::super::Loaded;
 use super::super::host::Host;
 use super::super::quoting::{self, Command};
 
-/// A command of a tree.
+/// A unit's command line, converted for a tree.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ImportedCommand {
-    /// Program and arguments.
+    /// The program and its arguments.
     pub argv: Vec<String>,
-    /// The same as the unit has them, variables not filled in.
+    /// The program and arguments as in the unit, with variables unexpanded.
     pub line: Vec<String>,
-    /// Its failure does not matter.
+    /// Whether a failure is ignored (the `-` prefix).
     pub may_fail: bool,
-    /// It should run with more rights than its service: `+`, `!`.
+    /// The reason to report if a prefix such as `+` or `!` asks for more privileges than the service has.
     pub privileges: Option<String>,
 }
 
-/// What a unit says of the environment, as far as a command line is concerned.
+/// The parts of a unit's environment that affect its command lines.
 #[derive(Clone, Debug, Default)]
 pub struct Variables {
-    /// These have this value, whatever else is said.
+    /// The variables whose values are known at import time.
     pub known: BTreeMap<String, String>,
-    /// A file or the manager may set others.
+    /// Whether a file or the manager may set further variables.
     pub open: bool,
-    /// These have this value unless a file sets them.
+    /// The variables that have these values unless an environment file overrides them.
     pub defaults: Vec<(String, String)>,
-    /// These have this value, which no tree can give them.
+    /// The variables that must have these values, but that a tree cannot set.
     pub given: Vec<(String, String)>,
-    /// These are taken away from wherever they come.
+    /// The variables to remove, wherever they come from.
     pub unset: Vec<String>,
 }
 
-/// Variables that are set at each start: by whoever starts a service, or for a hook.
+/// The variables that are set only when a service or hook starts.
 const LATE: &[&str] = &[
     "HOME",
     "USER",
@@ -54,7 +56,7 @@ const LATE: &[&str] = &[
     "EXIT_STATUS",
 ];
 
-/// A variable whose value is known at the start alone.
+/// The error for a variable whose value is known only at start.
 struct Later;
 
 impl Variables {
@@ -66,7 +68,7 @@ impl Variables {
         }
     }
 
-    /// Options of `woodward units exec` for every command of the service.
+    /// Returns the `woodward units exec` options that every command of the service needs.
     fn options(&self) -> Vec<String> {
         let pairs = |option: &str, pairs: &[(String, String)]| -> Vec<String> {
             pairs.iter().flat_map(|(name, value)| [option.to_owned(), format!("{name}={value}")]).collect()
@@ -77,13 +79,13 @@ impl Variables {
 }
 
 impl ImportedCommand {
-    /// A script for a shell.
+    /// Wraps a script in `/bin/sh -c`.
     pub fn script(script: String) -> ImportedCommand {
         let argv = vec!["/bin/sh".to_owned(), "-c".to_owned(), script];
         ImportedCommand { line: argv.clone(), argv, ..ImportedCommand::default() }
     }
 
-    /// Several commands one after the other, as long as each ends well.
+    /// Combines commands into one that runs them in order and stops at the first failure.
     pub fn sequence(all: &[ImportedCommand]) -> Option<ImportedCommand> {
         match all {
             [] => None,
@@ -94,7 +96,7 @@ impl ImportedCommand {
         }
     }
 
-    /// As a piece of a script.
+    /// Formats the command as part of a shell script.
     fn shell(&self) -> String {
         let words = match kill(&self.line) {
             Some(signal) => format!("kill -{} $MAINPID", signal.trim_start_matches("SIG")),
@@ -103,7 +105,7 @@ impl ImportedCommand {
         if self.may_fail { format!("{{ {words} || :; }}") } else { words }
     }
 
-    /// With a shell around it if its failure does not matter.
+    /// Wraps the command in a shell that ignores its failure, if it has the `-` prefix.
     pub fn tolerant(&self) -> ImportedCommand {
         if self.may_fail { ImportedCommand::script(self.shell()) } else { self.clone() }
     }
@@ -117,7 +119,7 @@ fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', "'\\''"))
 }
 
-/// A command line; why not, if a specifier in it is not known here.
+/// Converts a command line. Fails with the reason if a specifier has no known value.
 pub fn import(
     host: &Host,
     loaded: &Loaded,
@@ -156,7 +158,7 @@ pub fn import(
     Ok(ImportedCommand { argv, line: written, may_fail: line.may_fail(), privileges })
 }
 
-/// The signal of `kill -HUP $MAINPID` in its many forms.
+/// Returns the signal if the command is some form of `kill -SIGNAL $MAINPID`.
 pub fn kill(argv: &[String]) -> Option<String> {
     let script = argv.last().filter(|_| argv.len() == 3 && argv[1] == "-c");
     let text = script.map_or_else(|| argv.join(" "), |script| script.replace("$$", "$"));
@@ -176,7 +178,7 @@ pub fn kill(argv: &[String]) -> Option<String> {
     Some(crate::diagnostic::quantities::signal_name(number))
 }
 
-/// `woodward ready ... -- COMMAND` in front of a command: the command, and the keys of readiness and health.
+/// Splits `woodward ready ... -- COMMAND` into the command and the tree's readiness and health keys.
 pub fn without_proxy(argv: &[String]) -> (&[String], Vec<(String, String)>) {
     let keys = asked(argv).unwrap_or_default();
     match argv.iter().position(|word| word == "--") {
@@ -185,7 +187,8 @@ pub fn without_proxy(argv: &[String]) -> (&[String], Vec<(String, String)>) {
     }
 }
 
-/// `[ -e MARK ] && exec AGAIN; exec FIRST`, as our own units say `command_on_restart`: first and again.
+/// Parses `[ -e MARK ] && exec AGAIN; exec FIRST`, the form of `command_on_restart` in generated units.
+/// Returns the first command and the restart command.
 pub fn on_restart(argv: &[String]) -> Option<(Vec<String>, Vec<String>)> {
     let script = argv.get(2).filter(|_| argv[0] == "/bin/sh" && argv[1] == "-c")?;
     let (_, both) = script.strip_prefix("[ -e ")?.split_once(" ] && exec ")?;
@@ -194,7 +197,7 @@ pub fn on_restart(argv: &[String]) -> Option<(Vec<String>, Vec<String>)> {
     Some((first, again))
 }
 
-/// The words of a simple command for `sh`, in single quotes where they need it; and what stands behind its `;`.
+/// Parses a simple `sh` command with single quotes. Returns its words and the text after its `;`.
 fn shell_words(text: &str) -> Option<(Vec<String>, &str)> {
     let (mut words, mut word, mut at) = (Vec::new(), None::<String>, 0);
     while let Some(c) = text[at..].chars().next() {
@@ -219,7 +222,7 @@ fn shell_words(text: &str) -> Option<(Vec<String>, &str)> {
     Some((words, &text[at..]))
 }
 
-/// Without the `/usr/bin/env` by which our own units look a program up in the `PATH` of its service.
+/// Removes the `/usr/bin/env` that generated units use to look up a program in the service's `PATH`.
 pub fn looked_up(argv: &[String]) -> &[String] {
     match argv {
         [env, program, ..] if env == "/usr/bin/env" && !program.contains(['/', '=']) => &argv[1..],
@@ -227,7 +230,7 @@ pub fn looked_up(argv: &[String]) -> &[String] {
     }
 }
 
-/// What `woodward ready` was asked, as keys of a tree; `None` if it is another program.
+/// Converts the options of `woodward ready` to tree keys. Returns `None` for any other program.
 pub fn asked(argv: &[String]) -> Option<Vec<(String, String)>> {
     let ours = argv.first()?.rsplit('/').next() == Some("woodward") && argv.get(1)? == "ready";
     if !ours {
@@ -248,7 +251,7 @@ pub fn asked(argv: &[String]) -> Option<Vec<(String, String)>> {
             }
         };
         let key = match name {
-            // A tree knows itself what comes from an `environment_file`.
+            // A tree already knows which variables come from an `environment_file`.
             "secret" => continue,
             "within" | "settle" => format!("ready.{name}"),
             "every" | "timeout" => format!("health.{name}"),
@@ -269,7 +272,7 @@ pub fn asked(argv: &[String]) -> Option<Vec<(String, String)>> {
             },
         };
         if key.ends_with(".exec") {
-            // The command is the rest up to a lone `;`.
+            // The probe command extends to a lone `;`.
             let rest: Vec<String> = argv[at - 1..].iter().take_while(|word| *word != ";").cloned().collect();
             at += rest.len();
             keys.push((key, super::text::list(rest)));
@@ -281,14 +284,14 @@ pub fn asked(argv: &[String]) -> Option<Vec<(String, String)>> {
     Some(keys)
 }
 
-/// The directories that a hook of our own makes.
+/// Returns the directories that a generated hook creates, or `None` for any other command.
 pub fn directories(command: &ImportedCommand) -> Option<Vec<String>> {
     if let [_, units, directories, words @ ..] = &command.argv[..]
         && (&**units, &**directories) == ("units", "directories")
     {
         return Some(words.iter().skip_while(|word| word.starts_with("--")).cloned().collect());
     }
-    // As it was made before there was that verb.
+    // Older versions generated a shell script instead of `units directories`.
     let [shell, flag, script, name, made @ ..] = &command.argv[..] else { return None };
     let ours = shell == "/bin/sh" && flag == "-c" && name == "sh" && script.contains("for d; do");
     ours.then(|| made.to_vec())

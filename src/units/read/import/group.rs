@@ -1,55 +1,56 @@
-//! Which strategy units really implement: what systemd restarts and stops when one of them crashes.
+//! Infers the restart strategy that units implement, from what systemd restarts and stops when one of them
+//! crashes.
 //!
-//! By what was seen on systemd 252 and 257, for a crash that `Restart=` answers:
+//! This is the behaviour observed on systemd 252 and 257, for a crash that `Restart=` handles:
 //!
-//! | the dependent has | it is |
+//! | a dependent with | is |
 //! |---|---|
-//! | `Wants=`, `After=`, `Upholds=` | kept |
+//! | `Wants=`, `After=`, `Upholds=` | left running |
 //! | `Requires=`, `Requisite=`, `PartOf=` | restarted |
-//! | `BindsTo=` | stopped and lost; restarted if `RestartSec=0` or the other `Upholds=` it |
-//! | `StopPropagatedFrom=` | stopped and lost |
-//! | any of them, with `RestartMode=direct` | kept |
+//! | `BindsTo=` | stopped permanently; restarted if `RestartSec=0` or the crashed unit `Upholds=` it |
+//! | `StopPropagatedFrom=` | stopped permanently |
+//! | any of these, with `RestartMode=direct` | left running |
 //!
-//! Who is restarted that way is, to its own dependents, restarted by hand: they are restarted with it. `Restart=` of the
-//! dependent makes no difference.
+//! A propagated restart acts like a manual restart, so it propagates further. The dependent's own `Restart=`
+//! makes no difference.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::graph::UnitGraph;
 
-/// What a crash does besides to the unit itself.
+/// The effects of one unit's crash.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Fates {
-    /// Restarted, the crashed unit first.
+    /// The units that restart, including the crashed unit if it does.
     pub restarted: BTreeSet<usize>,
-    /// Stopped, and never started again.
+    /// The units that stop and are not started again.
     pub lost: BTreeSet<usize>,
 }
 
-/// Strategies in OTP's words.
+/// An OTP restart strategy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Strategy {
-    /// Nobody else is restarted.
+    /// Only the crashed unit restarts.
     OneForOne,
-    /// Those that start behind it are.
+    /// The units that start after the crashed unit also restart.
     RestForOne,
-    /// All are.
+    /// All units restart.
     OneForAll,
 }
 
-/// Members that restart one another, and how.
+/// A set of units that restart one another.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Group {
-    /// In start order.
+    /// The units, in start order.
     pub members: Vec<usize>,
-    /// In OTP's words; the nearest if `exact` is false.
+    /// The strategy, or the closest one if `exact` is false.
     pub strategy: Strategy,
-    /// Every crash does what the strategy says.
+    /// Whether every crash has exactly the effect that the strategy prescribes.
     pub exact: bool,
 }
 
 impl Strategy {
-    /// OTP's word.
+    /// Returns the OTP name of the strategy.
     pub fn name(self) -> &'static str {
         match self {
             Strategy::OneForOne => "one_for_one",
@@ -59,7 +60,7 @@ impl Strategy {
     }
 }
 
-/// What a crash of a unit does.
+/// Returns the effects of a unit's crash under systemd.
 pub fn crash(graph: &UnitGraph, at: usize) -> Fates {
     let mut fates = Fates::default();
     let service = graph.units[at].service.as_ref();
@@ -97,7 +98,7 @@ pub fn crash(graph: &UnitGraph, at: usize) -> Fates {
     fates
 }
 
-/// Which of the members each starts behind; over targets too, which wait for what they want.
+/// Returns, for each member, the members that it starts after. Ordering through targets counts too.
 pub fn after(graph: &UnitGraph, members: &[usize]) -> BTreeMap<usize, BTreeSet<usize>> {
     let among: BTreeSet<usize> = members.iter().copied().collect();
     let one = |late: usize| {
@@ -120,7 +121,8 @@ pub fn after(graph: &UnitGraph, members: &[usize]) -> BTreeMap<usize, BTreeSet<u
     members.iter().map(|late| (*late, one(*late))).collect()
 }
 
-/// Members in start order: each behind those it is after, else as given. In a circle somebody must be first.
+/// Sorts members into start order, keeping the given order where possible. A cycle is broken at the first
+/// remaining member.
 pub fn in_order(members: &[usize], after: &BTreeMap<usize, BTreeSet<usize>>) -> Vec<usize> {
     let mut order: Vec<usize> = Vec::new();
     let mut left = members.to_vec();
@@ -134,7 +136,7 @@ pub fn in_order(members: &[usize], after: &BTreeMap<usize, BTreeSet<usize>>) -> 
     order
 }
 
-/// Members that restart or lose one another, together; each once, in start order.
+/// Partitions the members into groups whose crashes restart or stop one another, in start order.
 pub fn groups(graph: &UnitGraph, members: &[usize]) -> Vec<Group> {
     let after = after(graph, members);
     let fates: BTreeMap<usize, Fates> = members.iter().map(|at| (*at, crash(graph, *at))).collect();
@@ -185,7 +187,7 @@ fn judged(
     Group { members, strategy: best, exact }
 }
 
-/// Whom a strategy restarts with a member.
+/// Returns the members that a strategy restarts when `at` crashes, including `at`.
 pub fn dragged(
     strategy: Strategy,
     at: usize,

@@ -1,8 +1,10 @@
-//! Units into a tree: commands, environment, types, users, limits, readiness, stop, hooks, sockets, resources; the
-//! strategy that they really implement; and by name everything that has no key in a tree.
+//! Converts units to a tree: commands, environment, service types, users, limits, readiness, stopping, hooks,
+//! sockets and resources. It also reports the strategy that the units implement, and every line that has no
+//! tree key.
 //!
-//! Units that woodward rendered become the tree they came from ([`own`]). Others become workers of one root that start
-//! by dependencies; those that restart one another ([`group`]) become a supervisor with the strategy that does so.
+//! Units that woodward generated are converted back to their original tree ([`generated`]). Other units
+//! become workers of one root with `order = "dependencies"`. Those that restart one another ([`group`]) get a
+//! supervisor with the matching strategy.
 
 mod command;
 pub mod group;
@@ -24,7 +26,7 @@ use group::{Group, Strategy};
 use text::{Node, string, table};
 use worker::Reader;
 
-/// Keys about other units: judged for all units together.
+/// The keys that refer to other units. They are evaluated for all units together.
 const TOGETHER: &[&str] = &[
     "Wants",
     "Requires",
@@ -39,49 +41,50 @@ const TOGETHER: &[&str] = &[
     "Conflicts",
 ];
 
-/// A command that cannot be carried over: a tree with it is refused until a person has written it.
+/// The placeholder for a command that cannot be imported. The tree is rejected until the operator replaces
+/// it.
 pub const UNWRITTEN: &str = "[]";
 
-/// Everything about an import.
+/// The result of an import.
 #[derive(Clone, Debug, Default)]
 pub struct Imported {
-    /// The tree file.
+    /// The text of the tree file.
     pub text: String,
-    /// What was not carried over.
+    /// The lines that were not carried over.
     pub left: Vec<Left>,
-    /// Unit, and what is a little different in the tree.
+    /// Small differences in behaviour, as pairs of unit name and description.
     pub remarks: Vec<(String, String)>,
-    /// The strategies found, each with its units.
+    /// The restart strategies that the units implement.
     pub found: Vec<Found>,
-    /// Pitfalls in the units.
+    /// The lint findings for the units.
     pub pitfalls: Vec<Finding>,
 }
 
-/// A strategy, as units implement it.
+/// A restart strategy that a set of units implements.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Found {
-    /// Names of the units, in start order.
+    /// The names of the units, in start order.
     pub units: Vec<String>,
-    /// In OTP's words.
+    /// The OTP name of the strategy.
     pub strategy: String,
-    /// Every crash does what the strategy says.
+    /// Whether every crash has exactly the effect that the strategy prescribes.
     pub exact: bool,
-    /// One sentence.
+    /// A description for the report.
     pub text: String,
 }
 
-/// A line of a unit that has no counterpart.
+/// A line of a unit that was not carried over to the tree.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Left {
-    /// Name of the unit.
+    /// The name of the unit.
     pub unit: String,
-    /// Its key.
+    /// The line's key.
     pub key: String,
-    /// As it is written there.
+    /// The line's value, as written.
     pub value: String,
-    /// Where it stands.
+    /// The line's location.
     pub place: Option<Place>,
-    /// The cause, in a clause.
+    /// The reason, as a short clause.
     pub why: String,
 }
 
@@ -113,7 +116,8 @@ fn short(text: &str) -> String {
     format!("{}...", clean.chars().take(57).collect::<String>())
 }
 
-/// Makes a tree of the asked units; of a target, of everything it wants. `None`: there is no service among them.
+/// Converts the requested units, and everything that requested targets want, to a tree. Returns `None` if
+/// they include no service.
 pub fn import(graph: &UnitGraph, id: Option<&str>) -> Option<Imported> {
     let (templates, members): (Vec<usize>, Vec<usize>) =
         members(graph).into_iter().partition(|at| graph.units[*at].loaded.name.is_template());
@@ -133,21 +137,21 @@ pub fn import(graph: &UnitGraph, id: Option<&str>) -> Option<Imported> {
     Some(imported)
 }
 
-/// A template that nobody has named an instance of: what it would run is not known.
+/// Reports a template without a known instance, which cannot be imported.
 fn without_instance(graph: &UnitGraph, at: usize) -> Left {
     let unit = graph.name(at).to_owned();
     let why = format!("this is a template; name an instance, such as {}", unit.replacen('@', "@NAME", 1));
     Left { unit, key: "DefaultInstance".to_owned(), value: String::new(), place: None, why }
 }
 
-/// Asked templates of which no instance is known.
+/// Returns the requested templates that have no known instance.
 pub fn templates(graph: &UnitGraph) -> Vec<&str> {
     let members = members(graph).into_iter();
     members.map(|at| graph.name(at)).filter(|name| name.contains("@.")).collect()
 }
 
-/// Services: those that were asked for, and those that asked targets want, and supervisors that are units. Of a template its
-/// instances, if there are any.
+/// Returns the services to import: those requested, and those that requested targets and anchors pull in. A
+/// template is replaced by its instances, if it has any.
 fn members(graph: &UnitGraph) -> Vec<usize> {
     let mut found: Vec<usize> = Vec::new();
     let mut seen: BTreeSet<usize> = BTreeSet::new();
@@ -161,7 +165,7 @@ fn members(graph: &UnitGraph) -> Vec<usize> {
         if !seen.insert(at) || unit.loaded.masked {
             continue;
         }
-        // A template beside its instances is no service of its own.
+        // A template that has instances is not imported itself.
         let is_instance = |other: &usize| {
             graph.units[*other].loaded.name.template().as_deref() == Some(&*unit.loaded.name.full)
         };
@@ -188,7 +192,8 @@ fn members(graph: &UnitGraph) -> Vec<usize> {
     found
 }
 
-/// Units of others: one root, its workers by dependencies, groups as supervisors.
+/// Imports units that woodward did not generate: one root ordered by dependencies, with a supervisor for each
+/// restart group.
 fn others(graph: &UnitGraph, members: &[usize], imported: &mut Imported) -> Node {
     let after = group::after(graph, members);
     let groups = group::groups(graph, members);
@@ -213,7 +218,7 @@ fn others(graph: &UnitGraph, members: &[usize], imported: &mut Imported) -> Node
         let text = "a crash of one service restarts no other service".to_owned();
         imported.found.push(Found { units: alone, strategy: "one_for_one".to_owned(), exact: true, text });
     }
-    // A member of a group is seen from outside by the name of its group.
+    // Units outside a group depend on the group's supervisor instead of its members.
     let mut outside: BTreeMap<usize, String> = names.clone();
     let mut used: BTreeSet<String> = names.values().cloned().collect();
     for group in groups.iter().filter(|group| group.members.len() > 1) {
@@ -273,7 +278,7 @@ fn others(graph: &UnitGraph, members: &[usize], imported: &mut Imported) -> Node
     root
 }
 
-/// One sentence about a group; also for the report.
+/// Describes how a group restarts, and also adds the description to the report.
 fn describe(graph: &UnitGraph, group: &Group, imported: &mut Imported) -> String {
     let name = |at: &usize| graph.name(*at).to_owned();
     let after = group::after(graph, &group.members);
@@ -293,7 +298,7 @@ fn describe(graph: &UnitGraph, group: &Group, imported: &mut Imported) -> String
                 format!(", permanently stops {}", here(&fates.lost))
             };
             crashes.push(format!(
-                "under systemd a crash of {} restarts {}{lost}; here it restarts {}",
+                "under systemd a crash of {} restarts {}{lost}; in the tree it restarts {}",
                 name(at),
                 here(&fates.restarted),
                 here(&wanted)
@@ -324,7 +329,7 @@ fn describe(graph: &UnitGraph, group: &Group, imported: &mut Imported) -> String
     text
 }
 
-/// Dependencies on what is not in the tree.
+/// Returns a unit's dependencies that the tree cannot express, such as those on units outside it.
 fn relied_on_elsewhere(graph: &UnitGraph, at: usize, members: &[usize]) -> Vec<Left> {
     let inside = |to: usize| {
         let kind = &*graph.units[to].loaded.name.kind;
@@ -337,7 +342,7 @@ fn relied_on_elsewhere(graph: &UnitGraph, at: usize, members: &[usize]) -> Vec<L
             "Conflicts" => "trees do not support conflicts",
             "Upholds" => "set `restart = \"permanent\"` on the other service",
             _ if edge.to.is_some_and(inside) => continue,
-            _ => "not in this tree",
+            _ => "that unit is not part of this tree",
         };
         let mut left = Left::new(graph.name(at), assignment, why);
         left.place = Some(assignment.place(range.start));
@@ -347,7 +352,7 @@ fn relied_on_elsewhere(graph: &UnitGraph, at: usize, members: &[usize]) -> Vec<L
     found
 }
 
-/// Groups may wait for one another in a circle where their members do not: one `after` has to go.
+/// Drops `after` entries to break cycles between groups, which can arise even if their members have none.
 fn uncircle(root: &mut Node, imported: &mut Imported) {
     let ids: Vec<String> = root.children.iter().map(|child| child.id.clone()).collect();
     let mut started: BTreeSet<String> = BTreeSet::new();
@@ -383,7 +388,7 @@ fn stem(graph: &UnitGraph, at: usize) -> String {
     text::id(name.strip_suffix(".service").unwrap_or(name))
 }
 
-/// The asked target, or what all names begin with.
+/// Returns the id for the root: the requested target's name, or the common prefix of the unit names.
 fn root_id(graph: &UnitGraph, members: &[usize]) -> String {
     let target = graph.units.iter().find(|unit| unit.asked && unit.loaded.name.kind == "target");
     if let Some(target) = target {

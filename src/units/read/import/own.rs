@@ -1,9 +1,10 @@
-//! Units that woodward has rendered: the tree they come from, out of what they say.
+//! Reconstructs the original tree from units that woodward generated.
 //!
-//! `[X-Woodward] Path=` names the place of each in the tree; of the units of one place the one with the shortest name is
-//! the child, the others are its helpers. An anchor is a service that does nothing and keeps the counts of its children
-//! in `RuntimeDirectory=woodward-units/...`; a meter is told intensity and period, a delay the back-off, a retry after
-//! which time; `PartOf=` among siblings is the strategy, `After=` among them the order.
+//! * `[X-Woodward] Path=` gives each unit's position in the tree. Of the units with the same path, the one
+//!   with the shortest name is the child and the others are its helpers.
+//! * An anchor is recognized by `RuntimeDirectory=woodward-units/...`.
+//! * The *meter* helper holds the intensity and period, *delay* the backoff, and *retry* the retry time.
+//! * Among siblings, `PartOf=` gives the strategy and `After=` the order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,17 +17,17 @@ use super::{Found, Imported};
 use crate::diagnostic::durations::show;
 use crate::units::native::UP;
 
-/// Path of a unit that woodward has rendered.
+/// Returns a unit's path in its tree, or `None` if woodward did not generate it.
 pub fn path(graph: &UnitGraph, at: usize) -> Option<String> {
     graph.units[at].loaded.last("X-Woodward", "Path").map(|a| a.value.clone())
 }
 
-/// It stands for a supervisor.
+/// Returns whether the unit represents a supervisor.
 pub fn is_anchor(graph: &UnitGraph, at: usize) -> bool {
     graph.units[at].loaded.text("Service", "RuntimeDirectory", "").starts_with("woodward-units/")
 }
 
-/// The tree of these units, all of which are ours.
+/// Reconstructs the tree from these units, all of which woodward generated.
 pub fn import(graph: &UnitGraph, members: &[usize], imported: &mut Imported) -> Option<Node> {
     let mut places: BTreeMap<String, usize> = BTreeMap::new();
     for at in members {
@@ -67,7 +68,7 @@ impl Tree<'_> {
             .chain(self.workers.iter().cloned())
             .filter(|(child, _)| parent(child).as_deref() == Some(path))
             .collect();
-        // In the order in which the anchor wants them; others, which start when somebody connects, behind.
+        // Use the order of the anchor's `Wants=`. Other children, such as socket-activated ones, go last.
         let wanted: Vec<usize> = graph.edges_from(at, &["Wants"]).filter_map(|edge| edge.to).collect();
         children.sort_by_key(|(path, at)| {
             (wanted.iter().position(|w| w == at).unwrap_or(usize::MAX), path.clone())
@@ -122,7 +123,7 @@ impl Tree<'_> {
         node
     }
 
-    /// What is said of the supervisor itself.
+    /// Sets the keys that control how the supervisor itself is restarted.
     fn supervision(&self, path: &str, at: usize, node: &mut Node) {
         let service = self.graph.units[at].service.as_ref();
         let child = path.contains('/');
@@ -159,7 +160,7 @@ impl Tree<'_> {
         node
     }
 
-    /// The helper of a unit: `meter`, `retry`.
+    /// Finds a unit's helper of the given kind, such as `meter` or `retry`.
     fn helper(&self, at: usize, what: &str) -> Option<usize> {
         let stem = self.graph.name(at).strip_suffix(".service")?.trim_end_matches('@');
         self.graph.find(&format!("{stem}-{what}.service"))
@@ -170,20 +171,20 @@ impl Tree<'_> {
         commands.into_iter().flat_map(|(_, command)| command.argv).map(|word| word.text).collect()
     }
 
-    /// Intensity and period in seconds, from the command of the meter.
+    /// Returns the intensity and the period in seconds, from the meter's command.
     fn meter(&self, at: usize) -> Option<(u32, u64)> {
         let argv = self.argv(self.helper(at, "meter")?);
         let state = argv.iter().position(|word| word.starts_with("%t/woodward-units/"))?;
         Some((argv.get(state + 1)?.parse().ok()?, argv.get(state + 2)?.parse().ok()?))
     }
 
-    /// After which time what is parked is tried again.
+    /// Returns the `retry_after` value, after which a parked child is started again.
     fn retry(&self, at: usize) -> Option<String> {
         let seconds: f64 = self.argv(self.helper(at, "retry")?).get(1)?.parse().ok()?;
         Some(string(&show(Duration::from_secs_f64(seconds))))
     }
 
-    /// The account of a worker.
+    /// Returns the `limit` table of a worker that has its own restart limit.
     fn limit(&self, at: usize) -> Option<String> {
         let (intensity, period) = self.meter(at)?;
         let mut pairs = vec![
@@ -198,12 +199,12 @@ impl Tree<'_> {
         Some(table(pairs))
     }
 
-    /// The back-off of a child, which a delay is told behind its name.
+    /// Returns a child's `backoff` table, from the arguments that follow its name in a delay helper.
     fn backoff(&self, at: usize) -> Option<String> {
         let name = self.graph.name(at);
         let delays =
             (0..self.graph.units.len()).filter(|at| self.graph.name(*at).ends_with("-delay.service"));
-        // It is called as its child; in units of earlier releases it may not be.
+        // The helper is named after its child, except in units from earlier versions.
         let delays = self.helper(at, "delay").into_iter().chain(delays);
         let argv = delays.map(|delay| self.argv(delay)).find(|argv| argv.iter().any(|word| word == name))?;
         let from = argv.iter().position(|word| word == name)?;
@@ -223,14 +224,15 @@ impl Tree<'_> {
         self.anchors.values().next().copied().unwrap_or_default()
     }
 
-    /// The end of a unit ends this supervisor, by its abort; whether only with all others that do.
+    /// Returns `Some` if the unit's exit stops this supervisor. The value is `true` if the other significant
+    /// children must also have exited.
     fn ends(&self, at: usize, supervisor: usize) -> Option<bool> {
         let abort = format!("start {}", self.graph.name(self.helper(supervisor, "abort")?));
         let mut scripts = self.graph.units[at].loaded.all("Service", "ExecStopPost");
         scripts.find(|a| a.value.contains(&abort)).map(|a| a.value.contains("for s in "))
     }
 
-    /// A failed first start of this unit is one of its supervisor.
+    /// Returns whether a failed first start of this unit also fails its supervisor.
     fn takes_back(&self, at: usize) -> bool {
         let commands = self.graph.units[at].loaded.commands("Service", "ExecStartPost");
         commands.iter().any(|(_, command)| command.argv.iter().any(|word| word.text == UP))
@@ -257,7 +259,7 @@ impl Tree<'_> {
     }
 }
 
-/// Each child starts behind all elder ones.
+/// Returns whether each child starts after all earlier ones, as with `order = "listed"`.
 fn is_listed(members: &[usize], after: &BTreeMap<usize, BTreeSet<usize>>) -> bool {
     members.iter().enumerate().all(|(n, late)| members[..n].iter().all(|early| after[late].contains(early)))
 }

@@ -1,14 +1,15 @@
-//! Sockets of a service: `listen`.
+//! Converts the socket units of a service to its `listen` key.
 
 use super::super::graph::UnitGraph;
 use super::super::values;
 use super::Left;
 use super::text::string;
 
-/// A socket as keys of `listen`.
+/// One entry of `listen`, as key-value pairs.
 pub type Listen = Vec<(&'static str, String)>;
 
-/// Keys of `[Socket]` with addresses, and the tree's word for a socket of the network; empty: a tree has none of these.
+/// The address keys of `[Socket]`, each with the tree key for a network socket. An empty key means that trees
+/// do not support this kind.
 const ADDRESSES: &[(&str, &str)] = &[
     ("ListenStream", "stream"),
     ("ListenDatagram", "datagram"),
@@ -20,10 +21,11 @@ const ADDRESSES: &[(&str, &str)] = &[
     ("ListenUSBFunction", ""),
 ];
 
-/// Keys about the file of a socket, and the tree's.
+/// The `[Socket]` keys for a socket's file, each with its tree key.
 const FILE: &[(&str, &str)] = &[("SocketMode", "mode"), ("SocketUser", "user"), ("SocketGroup", "group")];
 
-/// What a service is given by its socket units; what of them is left; and which they are.
+/// Returns a service's `listen` entries, the socket lines that were not carried over, and the indices of its
+/// socket units.
 pub fn listen(graph: &UnitGraph, at: usize) -> (Vec<Listen>, Vec<Left>, Vec<usize>) {
     let sockets = sockets(graph, at);
     let (mut listen, mut left) = (Vec::new(), Vec::new());
@@ -34,7 +36,8 @@ pub fn listen(graph: &UnitGraph, at: usize) -> (Vec<Listen>, Vec<Left>, Vec<usiz
     (listen, left, sockets)
 }
 
-/// The names that systemd gives the sockets of a service, in their order: all of one unit have one name.
+/// Returns the name that systemd gives each of a service's sockets, in order. All sockets of one unit share a
+/// name.
 pub fn names(graph: &UnitGraph, at: usize) -> Vec<String> {
     let one = |socket: &usize| {
         let (mut listen, mut left) = (Vec::new(), Vec::new());
@@ -44,7 +47,7 @@ pub fn names(graph: &UnitGraph, at: usize) -> Vec<String> {
     sockets(graph, at).iter().flat_map(one).collect()
 }
 
-/// The socket units of a service.
+/// Returns the socket units of a service.
 fn sockets(graph: &UnitGraph, at: usize) -> Vec<usize> {
     let own = graph.name(at);
     let named: Vec<&str> =
@@ -65,7 +68,7 @@ fn descriptor_name(graph: &UnitGraph, socket: usize) -> String {
     loaded.text("Socket", "FileDescriptorName", &loaded.name.full)
 }
 
-/// The sockets of one unit, in the order of its text.
+/// Converts the sockets of one unit, in file order.
 fn one(graph: &UnitGraph, socket: usize, listen: &mut Vec<Listen>, left: &mut Vec<Left>) {
     let loaded = &graph.units[socket].loaded;
     let mut common: Listen = vec![("name", string(&descriptor_name(graph, socket)))];
@@ -74,7 +77,7 @@ fn one(graph: &UnitGraph, socket: usize, listen: &mut Vec<Listen>, left: &mut Ve
         let (section, key) = (&*assignment.section, &*assignment.key);
         let mut leave = |why: &str| left.push(Left::new(&loaded.name.full, assignment, why));
         let Ok(value) = graph.host.fill(loaded, &assignment.value) else {
-            leave("a specifier's value is known only on the host");
+            leave("a specifier's value is known only on the target host");
             continue;
         };
         if let Some((_, ours)) = FILE.iter().find(|(theirs, _)| *theirs == key) {
@@ -94,7 +97,7 @@ fn one(graph: &UnitGraph, socket: usize, listen: &mut Vec<Listen>, left: &mut Ve
             _ => leave("`listen` has no equivalent key"),
         }
     }
-    // An empty address takes back all in front of it, of whatever kind.
+    // An empty address resets all earlier addresses, of every kind.
     let addresses = loaded.assignments.iter().filter_map(|a| {
         let (_, ours) = ADDRESSES.iter().find(|(key, _)| a.section == "Socket" && a.key == *key)?;
         Some((a, *ours))
@@ -122,7 +125,7 @@ fn one(graph: &UnitGraph, socket: usize, listen: &mut Vec<Listen>, left: &mut Ve
     }
 }
 
-/// The tree's key and spelling for an address.
+/// Converts an address to its tree key and value, or returns `None` if trees do not support it.
 fn address(value: &str, ours: &'static str) -> Option<(&'static str, String)> {
     match ours {
         "" => None,
@@ -132,7 +135,7 @@ fn address(value: &str, ours: &'static str) -> Option<(&'static str, String)> {
     }
 }
 
-/// Each gets a name of its own: a tree has no two of one name.
+/// Numbers duplicate names, because socket names must be unique in a tree.
 fn name(listen: &mut [Listen]) {
     for at in 0..listen.len() {
         let (before, rest) = listen.split_at_mut(at);

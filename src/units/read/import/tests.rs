@@ -1,11 +1,11 @@
-//! What units say arrives in the tree, or a line says that it does not.
+//! Tests that every line of a unit is either imported or reported as not carried over.
 
 use super::super::load::Entry;
 use super::super::{SearchPath, UnitGraph};
 use super::{Imported, import};
 use crate::units::Release;
 
-/// Units as text: `# NAME` begins one. All are asked for but templates.
+/// Imports units from text in which `# NAME` begins each unit. All units except templates are requested.
 fn tree(text: &str) -> Imported {
     let mut search_path = SearchPath::default();
     let directory = search_path.directory("/etc/systemd/system");
@@ -18,7 +18,7 @@ fn tree(text: &str) -> Imported {
     import(&UnitGraph::new(&search_path, &names, Release(252)), None).expect("there is a service")
 }
 
-/// The tree of these units has each of these lines.
+/// Checks that the imported tree contains each expected line.
 fn check(text: &str, expected: &[&str]) {
     let imported = tree(text);
     let lines: Vec<&str> = imported.text.lines().map(str::trim).collect();
@@ -26,12 +26,12 @@ fn check(text: &str, expected: &[&str]) {
     assert!(missing.is_empty(), "lacks {missing:#?}\n{}", imported.text);
 }
 
-/// A service with these lines.
+/// Checks the import of a service with a fixed command and these extra lines.
 fn service(lines: &str, expected: &[&str]) {
     check(&format!("# a.service\n[Service]\nExecStart=/bin/a\n{lines}"), expected);
 }
 
-/// The only command of a service, and the environment that goes with it.
+/// Checks the import of a service whose lines include its command.
 fn command(lines: &str, expected: &[&str]) {
     check(&format!("# a.service\n[Service]\n{lines}"), expected);
 }

@@ -1,38 +1,38 @@
-//! The text of a tree file.
+//! Writes the TOML text of a tree file.
 
 use std::fmt::Write as _;
 
-/// A supervisor or a worker, as it is written.
+/// A supervisor or worker to be written to a tree file.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Node {
-    /// Its id.
+    /// The child's id.
     pub id: String,
-    /// Comments above it, without `# `.
+    /// The comments above the child, without `# `.
     pub comments: Vec<String>,
-    /// Key and value, in order.
+    /// The keys and their TOML values, in order.
     pub lines: Vec<(String, String)>,
-    /// Ids of siblings it starts behind.
+    /// The ids of the siblings that the child starts after.
     pub after: Vec<String>,
-    /// A supervisor's.
+    /// The children of a supervisor.
     pub children: Vec<Node>,
 }
 
-/// Stands for the name of the host in a value until it is written: all else that looks like a variable of a tree is
+/// The placeholder for the host name in a value. It becomes `${host}` on output, whereas any literal `${` is
 /// escaped.
 pub const HOST: &str = "\u{f8ff}";
 
-/// A string.
+/// Formats a TOML string.
 pub fn string(text: &str) -> String {
     toml::Value::String(text.replace("${", "$${").replace(HOST, "${host}")).to_string()
 }
 
-/// A list of strings.
+/// Formats a TOML array of strings.
 pub fn list<T: AsRef<str>>(items: impl IntoIterator<Item = T>) -> String {
     let items: Vec<String> = items.into_iter().map(|item| string(item.as_ref())).collect();
     format!("[{}]", items.join(", "))
 }
 
-/// A table on one line: names are quoted where they must be.
+/// Formats a TOML inline table, quoting keys where necessary.
 pub fn table<K: AsRef<str>>(pairs: impl IntoIterator<Item = (K, String)>) -> String {
     let name = |name: &str| {
         let bare = !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
@@ -43,18 +43,18 @@ pub fn table<K: AsRef<str>>(pairs: impl IntoIterator<Item = (K, String)>) -> Str
     if pairs.is_empty() { "{}".to_owned() } else { format!("{{ {} }}", pairs.join(", ")) }
 }
 
-/// What an id may hold.
+/// Turns a name into a valid id by replacing invalid characters with `_`.
 pub fn id(name: &str) -> String {
     name.chars().map(|c| if c.is_ascii_alphanumeric() || "_.:@-".contains(c) { c } else { '_' }).collect()
 }
 
 impl Node {
-    /// Adds a line.
+    /// Adds a key with a value that is already formatted as TOML.
     pub fn set(&mut self, key: &str, value: impl Into<String>) {
         self.lines.push((key.to_owned(), value.into()));
     }
 
-    /// The tree of which this is the root.
+    /// Returns the text of the tree file that has this node as its root.
     pub fn root(&self) -> String {
         let mut out = String::new();
         comments(&mut out, "", &self.comments);

@@ -1,4 +1,5 @@
-//! One service as a worker: every key of its unit becomes one of the tree, or is left, with the reason.
+//! Converts one service to a worker. Each key of the unit either becomes a tree key or is reported with a
+//! reason.
 
 mod process;
 mod run;
@@ -20,31 +21,31 @@ use super::text::{string, table};
 use crate::diagnostic::durations::show;
 use crate::diagnostic::quantities::signal_name;
 
-/// Signals that systemd calls clean.
+/// The signals that systemd treats as a clean exit.
 pub const CLEAN: [i32; 4] = [1, 2, 13, 15];
 
-/// A service on its way into a tree.
+/// Converts one service unit to the keys of a worker.
 pub struct Reader<'s> {
-    /// All units.
+    /// The graph of all units.
     pub graph: &'s UnitGraph,
-    /// Which of them it is.
+    /// The index of this service in the graph.
     pub at: usize,
-    /// It was rendered by woodward: restarts are counted by its supervisor.
+    /// Whether woodward generated the unit, in which case its supervisor counts the restarts.
     pub own: bool,
-    /// Key and value.
+    /// The resulting tree keys and their values.
     pub lines: Vec<(String, String)>,
-    /// What has no key in a tree.
+    /// The lines that were not carried over.
     pub left: Vec<Left>,
-    /// What is carried over with a small difference.
+    /// Notes on settings that were carried over with a small difference.
     pub remarks: Vec<String>,
-    /// A crash of another unit restarts it, though its own does not.
+    /// Whether another unit's crash restarts this service.
     follows: bool,
     used: BTreeSet<(String, String)>,
     variables: Variables,
 }
 
 impl<'s> Reader<'s> {
-    /// Reads it. It `follows` if a crash of another one restarts it.
+    /// Converts the service at index `at`. `follows` is true if another unit's crash restarts it.
     pub fn new(graph: &'s UnitGraph, at: usize, own: bool, follows: bool) -> Reader<'s> {
         let mut reader = Reader {
             graph,
@@ -80,23 +81,23 @@ impl<'s> Reader<'s> {
         &self.graph.units[self.at]
     }
 
-    /// Adds a line.
+    /// Adds a tree key.
     fn set(&mut self, key: &str, value: impl Into<String>) {
         self.lines.push((key.to_owned(), value.into()));
     }
 
-    /// A key is dealt with.
+    /// Marks a key as handled, so that it is not reported as unsupported.
     fn used(&mut self, section: &str, key: &str) {
         self.used.insert((section.to_owned(), key.to_owned()));
     }
 
-    /// The value that counts, dealt with.
+    /// Marks a `[Service]` key as handled and returns its effective assignment.
     fn take(&mut self, key: &str) -> Option<&'s Assignment> {
         self.used("Service", key);
         self.unit().loaded.last("Service", key)
     }
 
-    /// The same as text, with specifiers filled in.
+    /// Like [`Self::take`], but returns the value with its specifiers expanded.
     fn text(&mut self, key: &str) -> Option<String> {
         let assignment = self.take(key)?;
         match self.fill(&assignment.value) {
@@ -108,17 +109,17 @@ impl<'s> Reader<'s> {
         }
     }
 
-    /// Specifiers filled in; why not, if one is not known here.
+    /// Expands specifiers. Fails with the reason if one has no known value.
     fn fill(&self, text: &str) -> Result<String, String> {
         self.graph.host.fill(&self.unit().loaded, text)
     }
 
-    /// A span of time.
+    /// Takes a key's value as a time span.
     fn span(&mut self, key: &str) -> Option<Duration> {
         self.text(key).and_then(|text| values::span(&text))
     }
 
-    /// All words of a key.
+    /// Takes the words of all of a key's assignments.
     fn words(&mut self, key: &str) -> Vec<String> {
         self.used("Service", key);
         let mut found = Vec::new();
@@ -131,7 +132,7 @@ impl<'s> Reader<'s> {
         found
     }
 
-    /// A key is not carried over.
+    /// Records that a line is not carried over.
     fn leave(&mut self, assignment: &Assignment, why: impl Into<String>) {
         self.left.push(Left::new(&self.unit().loaded.name.full, assignment, why));
     }
@@ -152,7 +153,7 @@ impl<'s> Reader<'s> {
         self.kind(service);
     }
 
-    /// What is filled in here and would be something else elsewhere is said.
+    /// Adds a note if host-specific specifiers are replaced by this host's values.
     fn of_one_host(&mut self) {
         let unit = self.unit();
         let values = unit.loaded.assignments.iter().filter(|a| a.section == "Service").map(|a| &a.value);
@@ -184,8 +185,8 @@ impl<'s> Reader<'s> {
             self.used("Service", key);
         }
         let oneshot = service.kind == "oneshot";
-        // Who is started again with another one, and never for its own sake, is so by an account that allows nothing.
-        // A one-shot that is over by then is left alone.
+        // A service that restarts only with its group becomes transient, with a limit of zero restarts. A
+        // one-shot that does not remain active is left out of this.
         let follows = self.follows && service.restart == "no" && (!oneshot || service.remains);
         let word = match &*service.restart {
             "no" if follows => "transient",
@@ -205,7 +206,7 @@ impl<'s> Reader<'s> {
                 word
             }
         };
-        // The default of a one-shot is another one.
+        // One-shots have a different default restart type.
         if word != if oneshot { "transient" } else { "permanent" } {
             self.set("restart", string(word));
         }
@@ -223,7 +224,7 @@ impl<'s> Reader<'s> {
             Some((starts, interval)) => {
                 let seconds = if interval == INFINITY { 31_536_000 } else { interval.as_secs().max(1) };
                 table([
-                    // systemd counts starts, a tree restarts.
+                    // systemd counts starts, whereas a tree counts restarts.
                     ("intensity", starts.saturating_sub(1).to_string()),
                     ("period", string(&show(Duration::from_secs(seconds)))),
                 ])
@@ -257,7 +258,7 @@ impl<'s> Reader<'s> {
         ])
     }
 
-    /// Which exits are normal, and which are restarted whatever the type.
+    /// Imports the exit status lists: which exits are normal, and which prevent or force a restart.
     fn statuses(&mut self, service: &Service, word: &str) {
         let read =
             |words: Vec<String>| words.iter().filter_map(|word| values::status(word)).collect::<Vec<_>>();
@@ -271,7 +272,7 @@ impl<'s> Reader<'s> {
         {
             success.extend(clean.iter().filter(|status| !force.contains(status)));
         }
-        // What both lists have is the signal of our own sending: a crash when a stranger sends it.
+        // A signal in both lists is the stop signal, which counts as a crash if another process sends it.
         let asked = |status: &Status| success.contains(status) && matches!(status, Status::Signal(_));
         let both: Vec<Status> = force.iter().copied().filter(asked).collect();
         let signal = self.unit().loaded.last("Service", "KillSignal").and_then(|a| values::signal(&a.value));
@@ -331,7 +332,7 @@ impl<'s> Reader<'s> {
             }
         } else if let Some(time) = start.filter(|_| !self.lines.iter().any(|(key, _)| key == "ready.within"))
         {
-            // Our own units give a second more where systemd is not the one that minds it.
+            // Generated units add one second when woodward, not systemd, enforces the timeout.
             let settle = self.lines.iter().find(|(key, _)| key == "ready.settle");
             let settle =
                 settle.and_then(|(_, value)| values::span(value.trim_matches('"'))).unwrap_or_default();
@@ -376,7 +377,7 @@ impl<'s> Reader<'s> {
         self.used("Service", "TimeoutStopFailureMode");
     }
 
-    /// What woodward writes into its own units beside the keys of the tree.
+    /// Handles the extra lines that woodward writes into generated units.
     fn ours(&mut self) {
         let loaded = &self.unit().loaded;
         let harden = loaded.last("Service", "ProtectSystem").is_some();
@@ -403,15 +404,15 @@ impl<'s> Reader<'s> {
         }
     }
 
-    /// Everything that nobody has asked for.
+    /// Reports every key that was not handled.
     fn rest(&mut self) {
         let unit = self.unit();
-        // Of a key whose lines add up each one counts, of another one the last.
+        // Every line of a cumulative key counts. For other keys, only the last line does.
         let mut counts: BTreeMap<(&str, &str), Vec<&Assignment>> = BTreeMap::new();
         for a in &unit.loaded.assignments {
             let place = (a.section.clone(), a.key.clone());
             let skipped = a.section.starts_with("X-") || a.key.starts_with("X-");
-            // Who names whom is judged for the whole tree, not here.
+            // Dependencies are evaluated for the whole tree, not here.
             let dependency = a.section == "Unit" && super::TOGETHER.contains(&&*a.key);
             if skipped || dependency || self.used.contains(&place) {
                 continue;
@@ -448,12 +449,12 @@ impl<'s> Reader<'s> {
     }
 }
 
-/// A delay as a tree writes it, which has milliseconds at least.
+/// Formats a delay as a TOML string of at least one millisecond.
 fn time(time: Duration) -> String {
     string(&show(time.max(Duration::from_millis(1))))
 }
 
-/// Lines of our own units that follow from others or from woodward's defaults.
+/// The keys in generated units that follow from other keys or from woodward's defaults.
 const OURS: &[&str] = &[
     "Slice",
     "ExecCondition",
@@ -469,7 +470,7 @@ const OURS: &[&str] = &[
     "UnsetEnvironment",
 ];
 
-/// Keys of `harden = "strict"` besides those that begin with `Protect` or `Restrict`.
+/// The keys generated by `harden = "strict"`, besides those that begin with `Protect` or `Restrict`.
 const HARDENING: &[&str] = &[
     "PrivateDevices",
     "ReadWritePaths",
