@@ -1,17 +1,18 @@
-//! Whether two epochs of a group overlapped, from the records of the nodes.
+//! Checks the nodes' event logs for two epochs of a failover group that overlapped (split brain).
 //!
-//! An epoch *lives* on a node from `group_starting` to `group_down`, or to the end of its node's term. Of two lives on one
-//! node the order of the record's lines says which came first. Of two on different nodes:
+//! An epoch runs on a node from `group_starting` until `group_down`, or until the node's lease ends. For two
+//! runs on the same node, the order of the log shows which came first. For runs on different nodes there are
+//! two kinds of proof:
 //!
-//! * **by cause**: the earlier owner has recorded the end of its life, and *after it* that it gave the group away. The later
-//!   epoch is that gift or comes after it, so no clock is asked.
-//! * **by clocks**: the one had ended, the other began, by the wall clocks of their nodes, further apart than these
-//!   clocks may differ. Moves that both nodes have recorded tell how far they do.
+//! * **By cause**: the earlier owner logged the end of its run, and *after that* logged that it handed the
+//!   group over. The later epoch is that handover or a later one, so no clock is involved.
+//! * **By clocks**: by the nodes' wall clocks, the gap between the two runs is larger than the possible clock
+//!   error. Moves that both nodes logged show the offset between their clocks.
 //!
-//! What is neither is not proved, and it is said what is missing. What the protocol promises (nobody lives past its deadline)
-//! is no proof here: that is what is being audited.
+//! Anything else is reported as unproved, with the evidence that is missing. The protocol's guarantee that
+//! nothing runs past its lease does not count as proof, because that guarantee is what is being audited.
 //!
-//! Which records are of one node: [`nodes`].
+//! [`nodes`] works out which logs belong to the same node.
 
 pub mod nodes;
 
@@ -22,66 +23,68 @@ use serde::Serialize;
 use crate::record::fact::FactLine;
 use crate::record::kinds::FactKind;
 
-/// The record of one node, its lines in the order in which they were written.
+/// The event log of one node.
 #[derive(Clone, Debug)]
 pub struct Record {
-    /// The node, as it was called last.
+    /// The most recent name of the node.
     pub node: String,
-    /// Its lines.
+    /// The events, in the order in which they were written.
     pub facts: Vec<FactLine>,
 }
 
-/// What is found about one group.
+/// The result of auditing one group.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Audit {
-    /// Name of the group.
+    /// The name of the group.
     pub group: String,
-    /// Its lives, by epoch.
+    /// The runs of the group, sorted by epoch.
     pub lives: Vec<Life>,
-    /// Of every life but the first, how it is known that the one before was over.
+    /// For each run after the first, the proof that the previous run had ended.
     pub proofs: Vec<Proof>,
-    /// Two at once, each in a sentence.
+    /// One sentence for each pair of runs that overlapped.
     pub overlaps: Vec<String>,
-    /// What is not proved, and what is missing, each in a sentence.
+    /// One sentence for each thing that could not be proved, naming the missing evidence.
     pub unproved: Vec<String>,
 }
 
-/// An epoch on a node.
+/// One epoch of a group on one node, from its start to its end.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Life {
-    /// Its number.
+    /// The epoch number.
     pub epoch: u64,
-    /// Name of the node, as it was then.
+    /// The name that the node had at the time.
     pub node: String,
-    /// From when, by that node's wall clock: milliseconds since 1970.
+    /// The start by that node's wall clock, in milliseconds since 1970.
     pub from: u64,
-    /// Until when; null: there is no record of its end.
+    /// The end by the same clock, or null if no end was logged.
     pub until: Option<u64>,
-    /// How it ended.
+    /// Describes how the run ended.
     pub how: String,
-    /// Whose record it is from: the place among all.
+    /// The index of the log that the run comes from.
     #[serde(skip)]
     record: usize,
-    /// Place of its first line in the record, and of its last.
+    /// The indices of the run's first and last event in that log.
     #[serde(skip)]
     lines: (usize, Option<usize>),
-    /// It had ended by then, but nobody knows when.
+    /// A time by which the run must have ended, if its actual end was not logged.
     #[serde(skip)]
     at_the_latest: Option<u64>,
 }
 
-/// How it is known that an epoch had ended before a later one began.
+/// The proof that an epoch had ended before a later one began.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Proof {
-    /// The later one.
+    /// The later epoch.
     pub epoch: u64,
-    /// `order`, `cause` or `clocks`.
+    /// The kind of proof: `order`, `cause` or `clocks`.
     pub by: &'static str,
-    /// Milliseconds between the end of the one and the beginning of the other, by their nodes' clocks.
+    /// The milliseconds from the end of the earlier run to the start of the later one, by their nodes'
+    /// clocks.
     pub gap: i64,
 }
 
-/// All groups that these records tell of. `error`: so far the clocks of two nodes may differ, milliseconds.
+/// Audits every group that the logs mention. `error` is the largest assumed difference between two nodes'
+/// clocks, in milliseconds.
 pub fn audit(records: &[Record], error: u64) -> Vec<Audit> {
     let groups: BTreeSet<&str> = (records.iter().flat_map(|record| &record.facts))
         .filter(|fact| fact.is(FactKind::GroupStarting) && !fact.path.is_empty())
@@ -97,7 +100,7 @@ struct Auditor<'a> {
     clocks: &'a Clocks,
 }
 
-/// Whether one life ended before another began.
+/// The result of checking that one run ended before another began.
 enum Order {
     Proved(&'static str, i64),
     Overlap(String),
@@ -111,7 +114,8 @@ impl Auditor<'_> {
         let (mut proofs, mut overlaps, mut unproved) = (Vec::new(), Vec::new(), self.strays());
         let mut last: BTreeMap<usize, &Life> = BTreeMap::new();
         for life in &lives {
-            // The last life of each node: those before it have ended before it began, or that was said of them.
+            // It is enough to compare with each node's last run. Its earlier runs ended before that one
+            // began, or have been reported already.
             let before: Vec<&Life> = last.values().copied().collect();
             let latest = before.iter().map(|earlier| earlier.epoch).max();
             for earlier in before {
@@ -129,7 +133,7 @@ impl Auditor<'_> {
         Audit { group: self.group.to_owned(), lives, proofs, overlaps, unproved }
     }
 
-    /// The epochs that lived on the node of a record.
+    /// Returns the group's runs in the log with the index `of`.
     fn lives(&self, of: usize) -> Vec<Life> {
         let record = &self.records[of];
         let mut lives: Vec<Life> = Vec::new();
@@ -151,7 +155,8 @@ impl Auditor<'_> {
                         at_the_latest: None,
                     });
                 }
-                // It says whose end it is, whatever was concluded from other lines: two machines may have had this name.
+                // This event names its epoch, so it overrides an end that was inferred from other events. Two
+                // machines may have shared this node name.
                 (FactKind::GroupDown, _) if own => {
                     let epoch = fact.number("epoch");
                     let ended = |life: &&mut Life| Some(life.epoch) == epoch && life.until.is_none();
@@ -162,7 +167,7 @@ impl Auditor<'_> {
                 (FactKind::TermOver, Some(life)) if own => {
                     (life.until, life.lines.1, life.how) = (Some(fact.at), Some(n), fact.text.clone());
                 }
-                // Before it joins anew, a node has killed all it had.
+                // A node kills all its groups before it rejoins.
                 (FactKind::ClusterJoined, Some(life)) => {
                     (life.at_the_latest, life.lines.1) = (Some(fact.at), Some(n));
                     life.how = "has no recorded stop, but its node rejoined later".to_owned();
@@ -181,7 +186,7 @@ impl Auditor<'_> {
         lives
     }
 
-    /// Whether `a`, the lower epoch, had ended before `b` began.
+    /// Checks that `a`, the lower epoch, ended before `b` began.
     fn order(&self, a: &Life, b: &Life) -> Order {
         let names = format!("epoch {} on {} and epoch {} on {}", a.epoch, a.node, b.epoch, b.node);
         if a.epoch == b.epoch {
@@ -222,7 +227,8 @@ impl Auditor<'_> {
         }
     }
 
-    /// Whether the owner of `a` has recorded, after its end, that it gave the group away: to `b` or earlier.
+    /// Returns whether the owner of `a` logged a handover after `a` ended, to the epoch of `b` or an earlier
+    /// one.
     fn gave_away(&self, a: &Life, b: &Life) -> bool {
         let Some(end) = a.lines.1 else { return false };
         self.records[a.record].facts[end..].iter().any(|fact| {
@@ -235,7 +241,8 @@ impl Auditor<'_> {
         })
     }
 
-    /// What the later owner says of the earlier one's silence.
+    /// Returns a clause that says for how long the owner of `b` saw no heartbeat from the owner of `a`, or an
+    /// empty string.
     fn silence(&self, a: &Life, b: &Life) -> String {
         let facts = &self.records[b.record].facts[..=b.lines.0];
         let dead = facts.iter().rev().find(|fact| {
@@ -252,7 +259,8 @@ impl Auditor<'_> {
         })
     }
 
-    /// Services that were started outside every life of their group. What is older than the first life is not judged.
+    /// Reports the first service on each node that was started outside all runs of its group. Events before
+    /// the first run are ignored.
     fn strays(&self) -> Vec<String> {
         let below = format!("{}/", self.group);
         let mut found = Vec::new();
@@ -274,18 +282,20 @@ impl Auditor<'_> {
     }
 }
 
-/// How the wall clocks of the nodes stand to each other. Nodes are the places of their records.
+/// What is known about the offsets between the nodes' wall clocks. A node is identified by the index of its
+/// log.
 #[derive(Debug)]
 pub struct Clocks {
-    /// So far two may differ beyond what is known of them, milliseconds.
+    /// The largest assumed difference between two clocks beyond their measured offset, in milliseconds.
     error: u64,
-    /// Of two nodes: by how much the clock of the second is ahead, from so many moves that both have recorded.
+    /// For each pair of nodes, how far the second clock is ahead, and the number of common moves from which
+    /// that was measured.
     pairs: BTreeMap<(usize, usize), (i64, usize)>,
-    /// Of each node the lines at which its clock had been set back.
+    /// For each node, the indices of the events at which its clock had been set back.
     back: Vec<Vec<usize>>,
 }
 
-/// So many common moves are needed before one clock is corrected by another.
+/// The number of moves that two nodes must both have logged before their measured offset is used.
 const MIN_COMMON_MOVES: usize = 3;
 
 impl Clocks {
@@ -317,13 +327,14 @@ impl Clocks {
         Clocks { error, pairs, back: back.collect() }
     }
 
-    /// A moment of one node by the clock of another.
+    /// Converts the timestamp `at` from the clock of node `from` to the clock of node `to`.
     fn shifted(&self, from: usize, to: usize, at: u64) -> i64 {
         let known = self.pairs.get(&(from, to));
         at as i64 + known.filter(|(_, n)| *n >= MIN_COMMON_MOVES).map_or(0, |(ahead, _)| *ahead)
     }
 
-    /// Whether a clock was set back while the earlier lived, or while the later did: then no clock proves anything.
+    /// Returns whether a clock was set back during run `a` or at the start of run `b`. If so, the clocks
+    /// prove nothing.
     fn jumped(&self, a: &Life, b: &Life) -> bool {
         let within = |life: &Life, from: usize, until: usize| {
             self.back[life.record].iter().any(|n| (from..=until).contains(n))

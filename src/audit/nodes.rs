@@ -1,12 +1,13 @@
-//! Which records are of one node, and what that node has told, each fact once.
+//! Groups event logs by node and merges them, so that each event appears once.
 //!
-//! A record comes as somebody has kept it: what the daemon says beside a copy, a copy of last week, the files of a rotated
-//! history, one file to which each night has added what it knew. They are of one node if both have something that can be told
-//! only once (a machine with a new name is still the same), or else if their nodes are called alike.
+//! A log can come in many forms: the daemon's response next to a copy of it, last week's copy, the files of a
+//! rotated history, or one file to which a nightly job appends. Two logs belong to the same node if they
+//! share an event that can happen only once, which recognizes a renamed machine. Failing that, they belong
+//! together if they have the same node name.
 //!
-//! The time of a fact does not say which one it is: whoever prints a record corrects it by the clock that is right by then. The
-//! record that goes on longest says when everything was; what only others have is put in between, behind and before what both
-//! have, and else by time.
+//! A timestamp does not identify an event, because timestamps are corrected by the current clock whenever a
+//! log is printed. The log that ends last supplies the timestamps. Events from other logs are inserted
+//! relative to the events that both logs share, and otherwise by time.
 
 use std::collections::{HashMap, HashSet};
 
@@ -14,7 +15,7 @@ use super::Record;
 use crate::record::fact::FactLine;
 use crate::record::kinds::FactKind;
 
-/// The record of each node that these tell of; a source may repeat others, and itself.
+/// Merges `sources` into one log per node. A source may repeat events of other sources or of itself.
 pub fn records(sources: Vec<Vec<FactLine>>) -> Vec<Record> {
     let mut pieces: Vec<Piece> = sources.into_iter().flat_map(pieces).collect();
     pieces.sort_by_key(|piece| std::cmp::Reverse(piece.facts.last().map(|last| last.fact.at)));
@@ -30,27 +31,28 @@ pub fn records(sources: Vec<Vec<FactLine>>) -> Vec<Record> {
     nodes.into_iter().map(|Piece { node, facts: noted }| Record { node, facts: facts(noted) }).collect()
 }
 
-/// What one node has told, in order.
+/// A sequence of events from one node, in order and without repetitions.
 struct Piece {
     node: String,
     facts: Vec<Noted>,
 }
 
-/// A fact, and how it is known again.
+/// An event, with the data that identifies it in another log.
 struct Noted {
     fact: FactLine,
-    /// All of it but its times.
+    /// The serialized event without its timestamps.
     key: String,
-    /// The boot it is of, if its piece says so.
+    /// The ID of the boot in which the event happened, if its segment shows it.
     boot: Option<String>,
 }
 
-/// A source, cut where another record begins in it; nothing if it does not tell of a cluster.
+/// Splits a source wherever another log begins in it. Returns nothing if the source has no cluster events.
 fn pieces(source: Vec<FactLine>) -> Vec<Piece> {
     let name = |fact: &FactLine| fact.word("node").filter(|_| is_of_cluster(fact)).map(str::to_owned);
     let Some(node) = source.iter().rev().find_map(name) else { return Vec::new() };
     let (mut parts, mut part, mut told) = (Vec::new(), Vec::<FactLine>::new(), Told::default());
-    // Where time last went back: a clock was set, the machine has none that a battery keeps, or here another record begins.
+    // The index at which time last went backward. A clock was set, the machine has no battery-backed clock,
+    // or another log begins there.
     let mut back = None;
     for fact in source {
         let before = part.last().filter(|last| last.at > fact.at);
@@ -70,12 +72,12 @@ fn pieces(source: Vec<FactLine>) -> Vec<Piece> {
     parts.into_iter().map(|part| Piece::new(node.clone(), part)).collect()
 }
 
-/// What a record has told so far.
+/// Tracks the events of the current segment, to detect where another log begins.
 #[derive(Default)]
 struct Told {
-    /// What is told once.
+    /// The keys of the unique events so far.
     once: HashSet<String>,
-    /// The last epoch that was here of each group, and the last term: they only grow.
+    /// The latest epoch of each group and the latest term. These numbers only increase.
     last: HashMap<String, u64>,
 }
 
@@ -84,7 +86,7 @@ impl Told {
         is_told_once(fact) && self.once.contains(&key(fact))
     }
 
-    /// Whether it is older than something that was told before.
+    /// Returns whether `fact` has a lower epoch or term than an event before it.
     fn is_beyond(&self, fact: &FactLine) -> bool {
         number(fact).is_some_and(|number| self.last.get(&fact.path).is_some_and(|last| *last > number))
     }
@@ -111,12 +113,13 @@ fn begins_a_boot(fact: &FactLine) -> bool {
     fact.is(FactKind::DaemonStarted) && !fact.flag("follows")
 }
 
-/// Whether the cluster's part of a daemon has told it.
+/// Returns whether the event comes from the daemon's cluster task.
 fn is_of_cluster(fact: &FactLine) -> bool {
     fact.is_of_group() || matches!(fact.kind(), FactKind::ClusterJoined | FactKind::TermOver)
 }
 
-/// Terms and epochs are numbered, and each daemon numbers its facts.
+/// Returns whether the event can occur only once: terms and epochs are numbered, and each daemon numbers its
+/// events.
 fn is_told_once(fact: &FactLine) -> bool {
     is_of_cluster(fact) && (fact.number("epoch").is_some() || fact.number("term").is_some())
 }
@@ -124,7 +127,7 @@ fn is_told_once(fact: &FactLine) -> bool {
 fn key(fact: &FactLine) -> String {
     let mut timeless = FactLine { at: 0, ..fact.clone() };
     timeless.fields.remove("until");
-    // Plain values can always be written.
+    // Serializing plain values cannot fail.
     serde_json::to_string(&timeless).unwrap_or_default()
 }
 
@@ -140,14 +143,14 @@ impl Piece {
         Piece { node, facts: facts.into_iter().map(note).collect() }
     }
 
-    /// Where each fact of another piece stands in this one.
+    /// Returns, for each event of `other`, its index in this segment.
     fn places_of(&self, other: &Piece) -> Vec<Option<usize>> {
         let mut by_key: HashMap<&str, Vec<usize>> = HashMap::new();
         for (n, noted) in self.facts.iter().enumerate() {
             by_key.entry(&noted.key).or_default().push(n);
         }
         let place = |noted: &Noted| {
-            // Two machines of one name may say the same; each has boots of its own.
+            // Two machines with the same name may log identical events, but their boot IDs differ.
             let same = |n: &&usize| {
                 let boot = &self.facts[**n].boot;
                 boot.is_none() || noted.boot.is_none() || *boot == noted.boot
@@ -162,14 +165,15 @@ impl Piece {
         all.any(|(noted, place)| place.is_some() && is_told_once(&noted.fact))
     }
 
-    /// Takes in what is not there.
+    /// Inserts the events of `other` that this segment lacks.
     fn join(&mut self, other: Piece) {
         let places = self.places_of(&other);
         let ahead = |place: usize, fact: &FactLine| self.facts[place].fact.at as i64 - fact.at as i64;
         let common = other.facts.iter().zip(&places).filter(|(noted, _)| is_told_once(&noted.fact));
         let common: HashMap<usize, i64> =
             common.filter_map(|(noted, place)| Some(((*place)?, ahead((*place)?, &noted.fact)))).collect();
-        // From the end: how far two clocks are apart is known of what was before, up to the boot.
+        // Work backward: the clock offset measured at a shared event applies to the earlier events of the
+        // same boot.
         let mut by = common.iter().max().map_or(0, |(_, by)| *by);
         let mut behind = Vec::new();
         for (mut noted, place) in other.facts.into_iter().zip(places).rev() {

@@ -1,9 +1,9 @@
 use super::*;
 
-/// Time, path, kind and fields.
+/// An event as its time, path, kind and fields.
 type Line<'a> = (u64, &'a str, &'a str, &'a [(&'a str, &'a str)]);
 
-/// A record of these lines.
+/// Builds the log of `node` from these events.
 fn record(node: &str, lines: &[Line<'_>]) -> Record {
     let fact = |(at, path, kind, fields): &Line<'_>| {
         let fact = FactLine::note(*at, 0, path, 0, kind, kind.replace('_', " "));
@@ -76,7 +76,7 @@ fn a_takeover_is_proved_by_clocks_when_the_gap_is_wider_than_they_differ() {
 
 #[test]
 fn a_forged_overlap_is_found() {
-    // What a has recorded of its end was moved behind the beginning on b, and its gift before it.
+    // The log of node a was altered: its stop comes after the start on b, and its handover before the stop.
     let a = record(
         "a",
         &[
@@ -183,7 +183,7 @@ fn a_service_started_outside_every_epoch_is_named() {
     assert_eq!(one(&[a]).unproved, ["acs/web was started on a outside any epoch"]);
 }
 
-/// What a node has told, each fact with its number, of a node that was started anew once.
+/// Builds the events of a node with sequence numbers, which restart from 1 at each boot.
 fn told(node: &str, lines: &[Line<'_>]) -> Vec<FactLine> {
     let mut facts = record(node, lines).facts;
     let mut seq = 0;
@@ -228,7 +228,8 @@ fn whatever_way_the_records_of_a_node_come_in_twice_they_are_one_node() {
 
     let len = all.len();
     let part = |from: usize, to: usize| all[from..to].to_vec();
-    // As it was printed before somebody set the clock: in the first boot it was behind by a minute, in the second by two.
+    // The log as it was printed before the clock was corrected. The clock was one minute slow in the first
+    // boot and two in the second.
     let before = |facts: &[FactLine]| -> Vec<FactLine> {
         let late = |fact: &FactLine| if fact.at < 400_000 { 60_000 } else { 120_000 };
         facts.iter().map(|fact| FactLine { at: fact.at - late(fact), ..fact.clone() }).collect()
@@ -244,7 +245,7 @@ fn whatever_way_the_records_of_a_node_come_in_twice_they_are_one_node() {
             ways.push((format!("{from}, {cut}: two files"), vec![old.clone(), new.clone()]));
             ways.push((format!("{from}, {cut}: one file"), vec![[old.clone(), new.clone()].concat()]));
             ways.push((format!("{from}, {cut}: the newer first"), vec![[new.clone(), old.clone()].concat()]));
-            // How far the clocks are apart is known of a boot of which both tell.
+            // The clock offset can only be measured for a boot that appears in both logs.
             if all[from..cut].iter().any(|fact| fact.at < 400_000 && fact.number("epoch").is_some()) {
                 ways.push((format!("{from}, {cut}: another clock"), vec![new.clone(), before(&old)]));
             }
@@ -264,7 +265,7 @@ fn whatever_way_the_records_of_a_node_come_in_twice_they_are_one_node() {
         }
     }
 
-    // It was called otherwise when the copy was made, and is itself all the same.
+    // The node had another name when the copy was made, but is still recognized.
     let old = named("a.example.org", &part(0, len / 2));
     let whole = [old.clone(), part(len / 2, len)].concat();
     let records = nodes::records(vec![old, whole]);

@@ -1,6 +1,4 @@
-//! Which changes of `[failover]` an apply may make on this node, and when they take effect.
-//!
-//! The task carries the changes out when the kernel reports the new plan.
+//! The cluster task carries the changes out when the dispatcher reports the new plan.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +16,7 @@ use crate::runtime::groups::changes::{Notes, Review};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// See the module.
+/// Reviews the changes that an apply makes to `[failover]`, and waits for them to take effect.
 pub(super) struct Changes {
     pub site: Option<Site>,
     pub lease: Lease,
@@ -67,7 +65,7 @@ impl Review for Changes {
             if old == new {
                 return Vec::new();
             }
-            // Two beats are enough. If more than a `hold` passes, etcd is not answering.
+            // Two heartbeats are enough. If more than the lease time (`hold`) passes, etcd is not responding.
             let limit = old.timing.hold.min(old.timing.beat * 3 + Duration::from_secs(10));
             let in_effect = async {
                 while !self.is_in_effect(old, new) {
@@ -101,7 +99,7 @@ impl Changes {
         Ok(())
     }
 
-    /// Returns whether this node goes by the new rules and the other nodes can see that.
+    /// Returns whether this node uses the new configuration and the other nodes can see that.
     fn is_in_effect(&self, old: &Failover, new: &Failover) -> bool {
         let view = self.view.load();
         let member = view.register.member(&view.me);
@@ -116,7 +114,8 @@ impl Changes {
     }
 }
 
-/// Placement rules do not separate or join groups that are already running.
+/// Returns a note if `with` or `apart` gained an entry, because these rules do not move groups that are
+/// already running.
 fn placement_note(old: &Group, new: &Group) -> Option<String> {
     let gains = |old: &[Name], new: &[Name]| new.iter().any(|other| !old.contains(other));
     (gains(&old.with, &new.with) || gains(&old.apart, &new.apart)).then(|| {

@@ -1,6 +1,4 @@
-//! Publishes the condition of this node's groups, so that `cluster status` on any node shows trouble inside a group.
-//!
-//! Nothing is decided by it. A healthy group publishes nothing, so an idle cluster writes no more than before.
+//! No decision depends on it. A healthy group publishes nothing, so an idle cluster causes no extra writes.
 
 use std::time::Duration;
 
@@ -46,7 +44,7 @@ pub(super) async fn publish(cluster: Handle, kernel: crate::runtime::Handle) {
 }
 
 impl Handle {
-    /// Returns the verdict that the owner of `group` has published, if the group is not well.
+    /// Returns the verdict that the owner of `group` has published, if the group is unhealthy.
     pub(crate) fn trouble(&self, group: &str) -> Option<Verdict> {
         serde_json::from_value(self.store.note(group)?).ok()
     }

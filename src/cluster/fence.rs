@@ -1,10 +1,14 @@
-//! Power fencing by the convention of the fence agents: a command that reads `name=value` lines and switches a node off.
+//! Power fencing (STONITH) with standard fence agents: commands that read `name=value` lines and switch a
+//! node off.
 //!
-//! The agents that a tree names are asked in turn until one succeeds; those of one *level* must all succeed, as for a machine with
-//! two power supplies. An agent has succeeded when `action=off` ended with 0
-//! and, if it can tell, `action=status` says that the node is off (exit 2). One that has failed is asked again the next time:
-//! a power controller that was being restarted must not stay "failed" until somebody comes. What the options file says
-//! (passwords) is in no argument, no environment and no record.
+//! * A tree's agents are tried in turn until one succeeds.
+//! * Agents of the same *level* must all succeed, as for a machine with two power supplies.
+//! * An agent has succeeded when `action=off` exited with 0 and `action=status`, if the agent supports it,
+//!   reports that the node is off (exit code 2).
+//! * A failed agent is tried again next time, so that a power controller that was only restarting needs no
+//!   operator.
+//! * The contents of the options file, such as passwords, never appear in arguments, the environment or the
+//!   event log.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,19 +22,19 @@ use crate::os::{ExitStatus, Os};
 use crate::plan::failover::Agent;
 use crate::runtime::command::{self, Ended};
 
-/// Exit code of `action=status`: it is off.
+/// The exit code of `action=status` for a node that is off.
 const OFF: ExitStatus = ExitStatus::Code(2);
-/// Between two questions whether it is off by now.
+/// The interval between two status queries while waiting for the power to go off.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// Options of a name that has one of these in it are secret.
+/// An option is secret if its name contains one of these strings.
 const SECRET: [&str; 6] = ["pass", "secret", "token", "key", "auth", "community"];
 
-/// Cuts the power of a node by one level of these agents. Else, of each, why not.
+/// Powers off `node` with the first level of `agents` that succeeds. The error says why each level failed.
 pub async fn fence(os: &Os, node: &str, agents: &[Agent]) -> Result<(), String> {
     cut(os, node, agents).await.map(drop)
 }
 
-/// The same; returned are the agents that have done it and are to switch the node on again.
+/// Like [`fence`], but returns the agents that succeeded and must switch the node on again (`reboot`).
 pub(super) async fn cut(os: &Os, node: &str, agents: &[Agent]) -> Result<Vec<Agent>, String> {
     let mut failures = Vec::new();
     for level in levels(node, agents) {
@@ -53,7 +57,7 @@ pub(super) async fn cut(os: &Os, node: &str, agents: &[Agent]) -> Result<Vec<Age
     })
 }
 
-/// Gives a node its power back.
+/// Switches `node` on again with each of `agents`.
 pub(super) async fn switch_on(os: &Os, node: &str, agents: &[Agent]) -> Result<(), String> {
     for agent in agents {
         let ended = ask(os, node, agent, "on", agent.within).await;
@@ -64,7 +68,7 @@ pub(super) async fn switch_on(os: &Os, node: &str, agents: &[Agent]) -> Result<(
     Ok(())
 }
 
-/// Asks one agent whether a node has power: that switches nothing.
+/// Queries one agent for whether `node` has power. This switches nothing.
 pub(super) async fn is_on(os: &Os, node: &str, agent: &Agent, within: Duration) -> Result<bool, String> {
     match ask(os, node, agent, "status", within.min(agent.within)).await? {
         (ExitStatus::Code(0), _) => Ok(true),
@@ -73,7 +77,7 @@ pub(super) async fn is_on(os: &Os, node: &str, agent: &Agent, within: Duration) 
     }
 }
 
-/// How it ended, and what it said, without secrets.
+/// Runs one action of an agent. Returns its exit status and a description of the result with secrets masked.
 async fn ask(
     os: &Os,
     node: &str,
@@ -83,14 +87,15 @@ async fn ask(
 ) -> Result<(ExitStatus, String), String> {
     let options = Options::read(agent.options_file.as_deref(), node, within).await?;
     static ASKED: AtomicU64 = AtomicU64::new(0);
-    // Beside one that is fencing the same node.
+    // The name is unique because another agent may be fencing the same node at this moment.
     let name = format!("+fence-{node}-{}", ASKED.fetch_add(1, Ordering::Relaxed));
     let ended = command::run(os, &name, &agent.command, options.with(action).as_bytes(), within).await;
     let ended = ended.map_err(|why| options.hidden(&format!("action={action}: {why}")))?;
     Ok((ended.status, options.hidden(&format!("action={action}: {}", ended.describe()))))
 }
 
-/// The agents that can fence a node in the order in which they are tried: by their levels, then each of the others for itself.
+/// Returns the agents that can fence `node`, grouped in the order in which they are tried: the numbered
+/// levels first, then each agent without a level on its own.
 pub(super) fn levels<'a>(node: &str, agents: &'a [Agent]) -> Vec<Vec<&'a Agent>> {
     let mut levels: BTreeMap<(Option<u8>, usize), Vec<&Agent>> = BTreeMap::new();
     for (at, agent) in agents.iter().enumerate().filter(|(_, agent)| agent.fences(node)) {
@@ -104,12 +109,13 @@ pub(super) fn levels<'a>(node: &str, agents: &'a [Agent]) -> Vec<Vec<&'a Agent>>
     together.into_iter().chain(alone).map(|(_, agents)| agents).collect()
 }
 
-/// What an agent is called.
+/// Returns the file name of the agent's command.
 pub(super) fn name(agent: &Agent) -> &str {
     let name = agent.command.first().map_or("", String::as_str);
     name.rsplit('/').next().unwrap_or(name)
 }
 
+/// Switches `node` off with one agent, and polls its status until the power is off.
 async fn switched_off(os: &Os, node: &str, agent: &Agent) -> Result<(), String> {
     let until = Instant::now() + agent.within;
     let options = Options::read(agent.options_file.as_deref(), node, agent.within).await?;
@@ -130,7 +136,8 @@ async fn switched_off(os: &Os, node: &str, agent: &Agent) -> Result<(), String> 
     loop {
         match asked("status").await {
             Ok(ended) if ended.status == OFF => return Ok(()),
-            // It was switched off and is on: an agent that does not wait, or one that switches something else.
+            // The power is still on: either the agent does not wait for the switch, or it switches another
+            // machine.
             Ok(ended) if ended.status == ExitStatus::Code(0) => {
                 if Instant::now() + RETRY_DELAY >= until {
                     return Err(on.to_owned());
@@ -138,22 +145,24 @@ async fn switched_off(os: &Os, node: &str, agent: &Agent) -> Result<(), String> 
                 was_on = true;
                 sleep(RETRY_DELAY).await;
             }
-            // It cannot tell: its word for `off` is all there is.
+            // The agent cannot report the status, so the success of `off` has to be trusted.
             Ok(_) => return Ok(()),
-            // There was no time left for one more answer.
+            // No time was left for another status query.
             Err(_) if was_on => return Err(on.to_owned()),
             Err(why) => return Err(format!("{why}, after action=off succeeded")),
         }
     }
 }
 
-/// Options for one node.
+/// The options that an agent receives for one node.
 #[derive(Debug, PartialEq, Eq)]
 struct Options(Vec<(String, String)>);
 
 impl Options {
-    /// A disk that hangs holds up nobody else: this node's beats have to go on. In a thread of its own, not in one of the runtime's:
-    /// those are for others too, and where the system allows none this is to be tried again, not to panic.
+    /// Reads the options file on a separate thread, so that a hung disk cannot block this node's heartbeats.
+    ///
+    /// It does not use tokio's blocking pool, which other work needs too and which panics if no thread can be
+    /// created. Here that is an error, and fencing is retried.
     async fn read(file: Option<&Path>, node: &str, within: Duration) -> Result<Options, String> {
         let Some(file) = file else { return Ok(Options::of("", node)) };
         let cannot = |why: String| format!("cannot read its options in {}: {why}", file.display());
@@ -165,7 +174,7 @@ impl Options {
         Ok(Options::of(&text.map_err(|error| cannot(error.to_string()))?, node))
     }
 
-    /// Lines `name=value`; others, and what begins with `#`, are none. The action is not the file's to say.
+    /// Parses `name=value` lines, skipping comments and anything else. The file cannot set the action.
     fn of(text: &str, node: &str) -> Options {
         let mut options: Vec<(String, String)> = text
             .lines()
@@ -175,18 +184,18 @@ impl Options {
             .map(|(name, value)| (name.trim().to_owned(), value.trim().replace("{node}", node)))
             .filter(|(name, _)| !name.is_empty() && name != "action" && name != "option")
             .collect();
-        // What the node is called in the power controller may be said in the file.
+        // The file may give the name that the power controller uses for the node.
         if !options.iter().any(|(name, _)| name == "plug" || name == "port") {
             options.push(("plug".to_owned(), node.to_owned()));
         }
-        // What `fence_kdump` asks for; others are used to it from Pacemaker.
+        // `fence_kdump` needs `nodename`. Other agents accept it because Pacemaker passes it too.
         if !options.iter().any(|(name, _)| name == "nodename") {
             options.push(("nodename".to_owned(), node.to_owned()));
         }
         Options(options)
     }
 
-    /// What an agent reads.
+    /// Returns the agent's standard input for `action`.
     fn with(&self, action: &str) -> String {
         let mut text = format!("action={action}\n");
         for (name, value) in &self.0 {
@@ -195,7 +204,7 @@ impl Options {
         text
     }
 
-    /// Words of an agent without the secrets that it may repeat.
+    /// Masks the secret option values in an agent's output.
     fn hidden(&self, words: &str) -> String {
         let mut words = words.to_owned();
         for (name, value) in &self.0 {

@@ -1,4 +1,4 @@
-//! What the rest of the program sees of this node's part in a cluster.
+//! The interface to this node's cluster task for the rest of the program.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use woodward_engine::cluster::{Name, Request, View};
 use super::looks::{AgentChecks, Look};
 use crate::store::{Seat, Store};
 
-/// Looks and asks. Cheap to clone.
+/// Reads the cluster state and sends requests to the cluster task. Cheap to clone.
 #[derive(Clone)]
 pub struct Handle {
     pub(super) node: Name,
@@ -27,7 +27,7 @@ impl fmt::Debug for Handle {
     }
 }
 
-/// A request and where its answer goes.
+/// A request and the channel for its response.
 #[derive(Debug)]
 pub(super) struct Ask {
     pub(super) request: Request,
@@ -35,33 +35,34 @@ pub(super) struct Ask {
 }
 
 impl Handle {
-    /// This node.
+    /// Returns the name of this node.
     pub fn node(&self) -> &Name {
         &self.node
     }
 
-    /// What is known here; never waits.
+    /// Returns this node's latest view of the cluster without blocking.
     pub fn view(&self) -> Arc<View> {
         self.view.load_full()
     }
 
-    /// The members of the store, as they were last seen.
+    /// Returns the etcd members as they were last seen.
     pub fn members(&self) -> Vec<Seat> {
         self.store.members()
     }
 
-    /// What came of the last look at each fence agent.
+    /// Returns the result of the last check of each fence agent.
     pub fn looks(&self) -> Vec<Look> {
         self.looks.last()
     }
 
-    /// Looks at the fence agents for a node now. Nothing is switched.
+    /// Checks the fence agents for `node` now, without switching its power.
     pub async fn look(&self, node: &str) -> Vec<Look> {
         self.looks.at(node).await
     }
 
-    /// Asks, and waits for the answer; else why not, in words behind `cannot ...: `. [`Request::Leave`] is answered when
-    /// this node has left.
+    /// Sends a request and waits for the response. An error is a clause that can follow `cannot ...: `.
+    ///
+    /// The response to [`Request::Leave`] comes when this node has left.
     pub async fn request(&self, request: Request) -> Result<(), String> {
         let gone = || "the daemon is stopping".to_owned();
         let (answer, answered) = oneshot::channel();

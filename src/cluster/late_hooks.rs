@@ -1,7 +1,8 @@
 //! Runs `after_stop` hooks after the lease has expired.
 //!
-//! The keeper starts nothing of a group without a lease, so these hooks run in a cgroup of their own. Another node may already
-//! run the group. The hooks therefore get the old fencing token and, if the group uses the gate, cannot reach other hosts.
+//! The keeper starts no process of a group without a lease, so these hooks run in a cgroup of their own.
+//! Another node may already run the group. The hooks therefore get the old fencing token and, if the group
+//! uses the gate, cannot reach other hosts.
 
 use woodward_engine::cluster::Name;
 

@@ -1,20 +1,21 @@
-//! One group on this node: brought up in order, and taken down in the reverse.
+//! Starts one failover group on this node step by step, and stops it in reverse order.
 //!
 //! ```text
-//! Idle ──Start──► token, bind, gate ─► activated ──ready──► addresses ─► Up ── told ─┐
-//!                                         │ Stop, its own end, term over           │ Stop, its own end, term over
-//!                                         ▼                                        ▼
-//! Idle ◄── told Down ── unbind ◄── nothing left ◄── tree ended ◄── uprooted ◄── addresses away
+//! Idle ──Start──► token, bind, gate ─► activated ──ready──► add addresses ─► report Up
+//!                                         │ Stop, tree exits, or lease ends       │
+//!                                         ▼                                       ▼
+//! Idle ◄─ report Down ◄─ unbind ◄─ no process left ◄─ tree stopped ◄─ remove addresses
 //! ```
 //!
-//! A term that is over leaves nothing to be done in order: the keeper has killed everything and taken the addresses away, so
-//! that the tree is only told not to restart anything, and nobody waits for this group's last word. What comes meanwhile
-//! waits until nothing is left.
+//! When the lease ends there is no orderly stop, because the keeper has already killed the processes and
+//! removed the addresses. The tree is only told not to restart anything, and no `Down` is reported. A start
+//! that arrives in the meantime waits until no process is left.
 //!
-//! The `after_stop` hooks of services that were killed this way run once nothing is left, before the group can start here again.
+//! The `after_stop` hooks of services that were killed this way run once no process is left, before the group
+//! can start here again.
 //!
-//! Network interfaces may come up later than woodward: they are waited for a while. When one comes after that, the group may run
-//! here again, as if a person had mended it.
+//! Network interfaces may come up later than woodward, so a start waits for them for a while. If an interface
+//! appears after that, the group may run here again, as after `woodward cluster forgive`.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -36,29 +37,29 @@ use crate::plan::failover::Failover;
 use crate::runtime::Handle;
 use crate::runtime::groups::{Happening, News, Token};
 
-/// What does not die after so long is told.
+/// Processes that have not exited this long after being killed are reported as stuck.
 const STUCK_AFTER: Duration = Duration::from_secs(2);
-/// A network interface that is not there, or down, is waited for so long; then another node may do better.
+/// How long to wait for a missing or down network interface before letting another node try.
 const LINK_TIMEOUT: Duration = Duration::from_secs(10);
-/// Between two looks at it.
+/// The interval between two checks of the network interfaces.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What a life is told.
+/// A message to a [`GroupRunner`].
 #[derive(Debug)]
 pub(super) enum Word {
-    /// Bring it up.
+    /// Start the group.
     Start { epoch: Epoch, term: Term },
-    /// It was found running and goes on.
+    /// The group is already running, and continues with this epoch.
     Keep { epoch: Epoch },
-    /// Take it down.
+    /// Stop the group.
     Stop { epoch: Epoch },
-    /// Everything was killed.
+    /// The lease has ended, and the keeper has killed all processes.
     Over,
-    /// Its tree.
+    /// A notification from the dispatcher about the group's tree.
     Tree(News),
 }
 
-/// What all lives use.
+/// The resources that all runners share.
 #[derive(Clone)]
 pub(super) struct Means {
     pub(super) node: Name,
@@ -66,54 +67,55 @@ pub(super) struct Means {
     pub(super) lease: Lease,
     pub(super) network: Network,
     pub(super) kernel: Handle,
-    /// Directory of the run state.
+    /// The directory of the run state.
     pub(super) run: PathBuf,
     /// Held for reading while late `after_stop` hooks run.
     pub(super) cleaning: Arc<RwLock<()>>,
-    /// Where outcomes go.
+    /// The channel for input events to the cluster task.
     pub(super) events: UnboundedSender<Event>,
 }
 
-/// One group's life on this node.
+/// Starts and stops one failover group on this node.
 pub(super) struct Life {
     group: Name,
     means: Means,
     words: UnboundedReceiver<Word>,
-    /// A start that came while something was still left of the one before.
+    /// A start that arrived while processes of the previous run were left.
     next: Option<(Epoch, Term)>,
-    /// Whoever waits for the network interfaces that the last start did not find.
+    /// The task that waits for the network interfaces that the last start did not find.
     link: Option<JoinHandle<()>>,
 }
 
-/// A planting.
+/// One activation of the group's tree.
 struct Tree {
-    /// Its token now.
+    /// The current fencing token.
     epoch: Epoch,
-    /// As the kernel calls it.
+    /// The epoch at activation, by which the dispatcher identifies this run.
     activated: u64,
     step: Step,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
-    /// Not all of it is ready.
+    /// The tree is not ready yet.
     Rising,
-    /// It is up and has its addresses.
+    /// The tree is ready and has its addresses.
     Up,
-    /// It was told to end.
+    /// The tree was told to stop.
     Falling,
-    /// The right to run is over.
+    /// The lease has ended.
     Over,
 }
 
-/// How a tree has ended.
+/// How a tree ended, and the step that it was in.
 struct End {
     step: Step,
     how: Down,
 }
 
 impl Life {
-    /// The life of a group, and how it is talked to. `running`: it goes on where an earlier daemon left it.
+    /// Returns the runner's future and the channel for its messages. `running` is the epoch of a group that
+    /// an earlier daemon left running.
     pub(super) fn begin(
         group: &Name,
         means: Means,
@@ -152,7 +154,7 @@ impl Life {
                 self.means.kernel.activate(&self.group, token);
                 self.live(Tree { epoch, activated: epoch.0, step: Step::Rising }).await;
             }
-            // It was not to start any more.
+            // The start was canceled.
             Ok(None) => self.leave_nothing(epoch).await,
             Err(why) => {
                 self.leave_nothing(epoch).await;
@@ -161,7 +163,8 @@ impl Life {
         }
     }
 
-    /// Everything before the first process.
+    /// Does everything that must precede the first process: writes the token, creates the cgroup, sets up the
+    /// gate and binds the group to the lease. Returns `None` if the start was canceled.
     async fn prepare(&mut self, epoch: Epoch, term: Term) -> Result<Option<Token>, String> {
         let file = token::place(&self.means.run, &self.group);
         token::write(&file, epoch.0)
@@ -197,7 +200,7 @@ impl Life {
                 Ok(Some(Word::Keep { .. } | Word::Tree(_))) | Err(_) => {}
             }
         };
-        // Nobody but a person who reads these words can do anything about it.
+        // Only an operator can fix this, so the message includes the hint.
         self.means.lease.bind(&self.group, term, &renewals).map_err(|error| match error.hint() {
             Some(hint) => format!("{error}; {hint}"),
             None => error.to_string(),
@@ -205,30 +208,31 @@ impl Life {
         Ok(Some(Token { epoch: epoch.0, file }))
     }
 
-    /// As soon as its network interfaces are up the group is forgiven that it could not start here.
+    /// Clears the group's failure on this node as soon as its network interfaces are up.
     fn come_back_with_the_link(&mut self, directory: &TreeGroup, failover: &Failover) {
         let (network, events) = (self.means.network.clone(), self.means.events.clone());
         let (group, node) = (self.group.clone(), self.means.node.clone());
         let (directory, failover) = (directory.clone(), failover.clone());
         let waits = tokio::spawn(async move {
-            // Whoever ends the daemon ends this.
+            // The channel closes when the daemon exits.
             while !events.is_closed() {
                 sleep(POLL_INTERVAL * 2).await;
                 if network.check(&directory, &failover).is_ok() {
                     let request = Request::Forgive { group, node: Some(node) };
-                    // Nobody waits for an answer.
+                    // No response is needed.
                     let _ = events.send(Event::Request { id: ReqId(0), request });
                     return;
                 }
             }
         });
-        // A link that is down for days is tried again and again: one looks after it, by the plan of now.
+        // Starts are retried for as long as a link is down. Keep only the newest watcher, which has the
+        // current plan.
         if let Some(before) = self.link.replace(waits) {
             before.abort();
         }
     }
 
-    /// From the planting to the proof that nothing is left.
+    /// Follows an activated tree until it has ended and no process is left, then reports that it is down.
     async fn live(&mut self, tree: Tree) {
         let epoch = tree.epoch;
         let Some(End { step, how }) = self.until_it_ends(tree).await else { return };
@@ -239,9 +243,9 @@ impl Life {
         }
     }
 
-    /// `None`: the daemon ends.
+    /// Handles messages until the tree has ended. Returns `None` if the daemon is exiting.
     async fn until_it_ends(&mut self, mut tree: Tree) -> Option<End> {
-        // Why its addresses did not come up.
+        // The reason why the addresses could not be added, if any.
         let mut refused = None;
         loop {
             match self.words.recv().await? {
@@ -279,7 +283,7 @@ impl Life {
                     Happening::Restarted if tree.step == Step::Up => {
                         self.tell(Event::Restarted { group: self.group.clone() });
                     }
-                    // While it is to run, a part that does not end is the tree's own affair.
+                    // A stuck service in a running group is handled by its tree.
                     Happening::Stuck if tree.step == Step::Falling => {
                         self.tell(Event::Stuck { group: self.group.clone(), epoch: tree.epoch });
                     }
@@ -327,14 +331,15 @@ impl Life {
         tree.epoch = epoch;
         let file = token::place(&self.means.run, &self.group);
         let token = Token { epoch: epoch.0, file };
-        // What runs has the old one in its environment; the file is what can still be true.
+        // Running services have the old token in their environment, so only the file can be updated.
         if let Err(error) = token::write(&token.file, epoch.0) {
             tracing::warn!(group = %self.group, %error, "cannot write the fencing token");
         }
         self.means.kernel.give_token(&self.group, token);
     }
 
-    /// Kills what is left, waits until nothing is, and gives up the deadline.
+    /// Kills the remaining processes, waits until they have exited, and releases the group from the network
+    /// and the lease.
     async fn leave_nothing(&self, epoch: Epoch) {
         let Some(directory) = self.means.os.tree_group(&self.group) else { return };
         if !directory.is_empty() {
@@ -355,7 +360,7 @@ impl Life {
     }
 
     fn tell(&self, event: Event) {
-        // Nobody listens only when the daemon ends.
+        // The receiver is gone only when the daemon is exiting.
         let _ = self.means.events.send(event);
     }
 }

@@ -1,7 +1,8 @@
-//! Looks at fence agents while nobody is dead yet: regularly, and when a person wants it. A management card that has lost its cable,
-//! or an agent that watches another machine's plug, must not be found out by the death of a node.
+//! Checks the fence agents before they are needed, periodically and on request. A management card with an
+//! unplugged cable, or an agent that controls the wrong outlet, must be discovered before a node dies.
 //!
-//! A look is `action=status`: it switches nothing. An agent works if it says that a node which beats has power.
+//! A check runs `action=status`, which switches nothing. An agent works if it reports that a node that sends
+//! heartbeats has power.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,30 +20,31 @@ use crate::record::Record;
 use crate::record::fact::FactLine;
 use crate::runtime::Handle;
 
-/// What is new, a node or an agent, is looked at within this time; all of them so often from then on.
+/// A new node or agent is checked within this time.
 const FIRST_CHECK: Duration = Duration::from_secs(10);
+/// The interval between two checks while all agents work.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30 * 60);
-/// Those that did not work are looked at again after this time.
+/// The interval between two checks while an agent fails.
 const RETRY_DELAY: Duration = Duration::from_secs(5 * 60);
-/// An agent has so long for an answer: a person waits for it.
+/// How long an agent may take to respond. It is short because an operator may be waiting.
 const TIMEOUT: Duration = Duration::from_secs(8);
 
-/// What came of a look at one agent.
+/// The result of checking one fence agent for one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Look {
-    /// The node that it is to fence.
+    /// The node that the agent would fence.
     pub node: String,
     /// The agent's name.
     pub agent: String,
-    /// Which of the levels it belongs to, from 1: one level must succeed as a whole.
+    /// The agent's level, counted from 1. All agents of one level must succeed.
     pub level: usize,
-    /// Whether the node has power; null: it did not say.
+    /// Whether the node has power, or null if the agent did not report it.
     pub on: Option<bool>,
-    /// Why it would not do when it is needed; null: it would.
+    /// Why the agent would fail to fence the node, or null if it works.
     pub fault: Option<String>,
 }
 
-/// Looks, and remembers what it has seen. Cheap to clone.
+/// Checks the fence agents and keeps the latest results. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct AgentChecks {
     os: Os,
@@ -53,7 +55,7 @@ pub(super) struct AgentChecks {
     last: Arc<ArcSwap<Vec<Look>>>,
 }
 
-/// What was looked at last, and when it is again.
+/// The nodes and agents that the last round of checks covered, and the time of the next round.
 #[derive(Default)]
 struct Round {
     nodes: Vec<Name>,
@@ -62,7 +64,7 @@ struct Round {
 }
 
 impl Round {
-    /// The next one is due: by the time, or for a node that did not beat then, or an agent that was not there.
+    /// Returns whether another round is due, because its time has come or because a node or an agent is new.
     fn is_over(&self, now: Time, nodes: &[Name], agents: &[Agent]) -> bool {
         now >= self.next
             || nodes.iter().any(|node| !self.nodes.contains(node))
@@ -81,14 +83,15 @@ impl AgentChecks {
         AgentChecks { os, kernel, record, me, view, last: Arc::default() }
     }
 
-    /// What came of the last one at each agent. Of a dead node the fencing itself tells, and it may have died while it was looked at.
+    /// Returns the latest results for live nodes. A dead node is left out: the fencing itself reports on it,
+    /// and it may have died during the check.
     pub(super) fn last(&self) -> Vec<Look> {
         let alive = self.others();
         let looks = self.last.load();
         looks.iter().filter(|look| alive.iter().any(|node| **node == *look.node)).cloned().collect()
     }
 
-    /// Looks at all agents again and again.
+    /// Checks all agents periodically, forever.
     pub(super) async fn go_on(self) {
         let mut round = Round::default();
         loop {
@@ -109,7 +112,7 @@ impl AgentChecks {
         }
     }
 
-    /// All agents of this node's trees, each once.
+    /// Returns the agents of this node's trees, without duplicates.
     fn agents(&self) -> Vec<Agent> {
         let plans = self.kernel.heads();
         let mut agents: Vec<Agent> = Vec::new();
@@ -121,7 +124,7 @@ impl AgentChecks {
         agents
     }
 
-    /// The nodes that beat and that agents here can fence.
+    /// Returns the other nodes that send heartbeats and belong to a group with fence agents.
     fn others(&self) -> Vec<Name> {
         let (plans, view) = (self.kernel.heads(), self.view.load());
         let listed = failovers(&plans).filter(|failover| !failover.agents.is_empty());
@@ -135,7 +138,7 @@ impl AgentChecks {
         nodes
     }
 
-    /// Looks at all agents for a node at once.
+    /// Checks all agents for `node` concurrently.
     pub(super) async fn at(&self, node: &str) -> Vec<Look> {
         let agents = self.agents();
         let view = self.view.load_full();
@@ -166,7 +169,7 @@ impl AgentChecks {
         looks
     }
 
-    /// Records what has changed.
+    /// Logs an event for each result that has changed.
     fn tell(&self, looks: &[Look]) {
         for text in changes(&self.last.load(), looks) {
             self.record.fact(FactLine::note(clock::wall(), 0, "", 0, "fence_agent", text));
@@ -175,8 +178,8 @@ impl AgentChecks {
     }
 }
 
-/// What is another than before, each in a sentence. Two power supplies have agents of one name: they are told apart by their
-/// order.
+/// Returns a sentence for each result that differs from `before`. Agents with the same name, as for two power
+/// supplies, are matched by position.
 fn changes(before: &[Look], looks: &[Look]) -> Vec<String> {
     let alike = |one: &Look, other: &Look| (&one.node, &one.agent) == (&other.node, &other.agent);
     let mut texts = Vec::new();

@@ -1,5 +1,5 @@
-//! What a cluster has to say to people: every move, a group that no node can run, a store that is away, a fencing in vain,
-//! what cannot be killed. How it gets to them is in [`crate::alert`].
+//! Sends alerts for cluster events: moves, a group that no node can run, an etcd outage, failed fencing, and
+//! processes that cannot be killed. Delivery is in [`crate::alert`].
 
 mod notification;
 
@@ -14,44 +14,44 @@ pub use crate::alert::Settings;
 use crate::alert::{Post, REPEAT_AFTER};
 use crate::os::{Os, clock};
 
-/// An absence of the store that is over so soon (an election) is not worth a message.
+/// An etcd outage that is shorter than this, such as a leader election, causes no alert.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Tells people. Cheap to clone.
+/// Sends the alerts for cluster events. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Mail {
     post: Post,
-    /// Whether the store is away, and when people were told so last.
+    /// The state of the etcd outage, and when the last outage alert was sent.
     away: Arc<Mutex<(Away, Option<Instant>)>>,
 }
 
-/// Whether the store is away.
+/// Whether etcd is unreachable, and whether that has been reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Away {
-    /// It answers.
+    /// etcd responds.
     No,
-    /// It does not, since the absence of this number; nobody was told yet.
+    /// etcd does not respond, and no alert has been sent yet. The number identifies the outage.
     Silent(u64),
-    /// People know.
+    /// An alert has been sent.
     Told,
 }
 
 impl Mail {
-    /// See [`Post::start`].
+    /// Starts the delivery of alerts with these settings.
     pub fn start(settings: Settings, os: Os) -> Result<Mail, String> {
         Post::start(settings, os).map(Mail::of)
     }
 
-    /// By this post.
+    /// Sends alerts through an existing delivery queue.
     pub(crate) fn of(post: Post) -> Mail {
         Mail { post, away: Arc::new(Mutex::new((Away::No, None))) }
     }
 
-    /// Tells a fact of this node if it is worth a message. Returns at once.
+    /// Queues an alert if the event calls for one. Does not block.
     pub fn tell(&self, fact: &Fact) {
         match fact {
             Fact::StoreAway { left } => self.store_away(*left),
-            // After an absence that was longer than its right to run a node joins anew.
+            // After an outage that outlasted its lease, a node rejoins instead of reporting `StoreBack`.
             Fact::StoreBack | Fact::Joined { .. } => {
                 let before = std::mem::replace(&mut lock(&self.away).0, Away::No);
                 if before == Away::Told {
@@ -62,12 +62,13 @@ impl Mail {
         }
     }
 
-    /// Messages that did not get through so far, on all channels.
+    /// Returns the number of alerts that could not be delivered so far, on all channels.
     pub fn lost(&self) -> u64 {
         self.post.lost()
     }
 
-    /// Tells it if the store does not come back soon; of one that comes and goes, if it is away when it may be said again.
+    /// Sends an alert unless etcd comes back soon. If an outage was reported recently, the alert is delayed
+    /// until it may be repeated.
     fn store_away(&self, left: u64) {
         static ABSENCES: AtomicU64 = AtomicU64::new(0);
         let absence = ABSENCES.fetch_add(1, Ordering::Relaxed);

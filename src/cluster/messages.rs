@@ -1,7 +1,7 @@
-//! What a cluster tells, in words: clauses for people, and lines for the record.
+//! The texts and fields of cluster events.
 //!
-//! A line about a group has the group's name as its path, one about nodes none. `woodward cluster why` and `audit` read the
-//! fields; people read the text.
+//! An event about a group has the group's name as its path, and an event about a node has an empty path.
+//! `woodward cluster why` and `audit` read the fields; the text is for people.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use woodward_engine::cluster::{Fact, Name};
 use crate::record::fact::FactLine;
 use crate::record::format::span;
 
-/// Why a group is where it is, in a clause.
+/// Returns a clause that explains why a group is where it is.
 pub fn why(why: &Why) -> String {
     match why {
         Why::First => "it had no owner".to_owned(),
@@ -32,13 +32,13 @@ pub fn why(why: &Why) -> String {
         Why::Left => "its node was shut down cleanly".to_owned(),
         Why::Failback => "failback to a preferred node".to_owned(),
         Why::Rollback(words) => with("it did not come up on the preferred node", words),
-        Why::Follows(other) => format!("its `with` or `apart` rule for {other} required it"),
+        Why::Follows(other) => format!("moved because of its `with` or `apart` rule for {other}"),
         Why::Stopped(words) => with("stopped", words),
         Why::Broken(words) => with("no node is able to run it", words),
     }
 }
 
-/// The name of a reason, for programs.
+/// Returns the machine-readable name of a reason.
 pub fn reason(why: &Why) -> &'static str {
     match why {
         Why::First => "first",
@@ -57,7 +57,7 @@ pub fn reason(why: &Why) -> &'static str {
     }
 }
 
-/// `ana: "mirror is being moved"`.
+/// Formats who made a request and why, like `ana: "mirror is being moved"`.
 pub fn person(order: &Order) -> String {
     match &order.text {
         Some(text) => format!("{}: \"{text}\"", order.by),
@@ -65,14 +65,14 @@ pub fn person(order: &Order) -> String {
     }
 }
 
-/// The kind of a fact, and what a person reads.
+/// Returns the kind of an event and its text.
 pub fn fact(fact: &Fact) -> (&'static str, String) {
     match fact {
         Fact::Joined { term } => ("cluster_joined", format!("joined the cluster: term {}", term.0)),
         Fact::TermOver { term, groups, why } => {
             let killed =
                 if groups.is_empty() { String::new() } else { format!("; killed: {}", names(groups)) };
-            ("term_over", format!("term {} is over: {why}{killed}", term.0))
+            ("term_over", format!("the lease ended (term {}): {why}{killed}", term.0))
         }
         Fact::StoreAway { left } => {
             ("store_away", format!("etcd does not respond; the lease expires in {}", time(*left)))
@@ -86,7 +86,7 @@ pub fn fact(fact: &Fact) -> (&'static str, String) {
             ("store_older", format!("{what}; no group runs until an operator confirms it"))
         }
         Fact::NameTaken => {
-            ("name_taken", "another running machine has this node's name, so this node waits".to_owned())
+            ("name_taken", "this node cannot join the cluster while another running machine has its name".to_owned())
         }
         Fact::NodeDead { node, silent } => {
             ("node_dead", format!("{node} is dead: no heartbeat for {}", time(*silent)))
@@ -109,11 +109,11 @@ pub fn fact(fact: &Fact) -> (&'static str, String) {
         Fact::Down { took, .. } => ("group_down", format!("is down here, after {}", time(*took))),
         Fact::Stuck { .. } => (
             "group_stuck",
-            "was killed here but has not exited; no other node starts it until it has".to_owned(),
+            "was killed on this node, but some processes have not exited; other nodes cannot start it until they do".to_owned(),
         ),
         Fact::Broken { why, .. } => ("group_broken", with("no node is able to run it", why)),
         Fact::FailbackWaits { to, why, .. } => {
-            ("failback_waits", format!("failback to {to} is waiting: {why}"))
+            ("failback_waits", format!("not moving back to the preferred node {to} yet: {why}"))
         }
         Fact::NotMoved { why, .. } => ("move_refused", with("the move was refused", why)),
         Fact::Paused { lasts } => {
@@ -131,8 +131,8 @@ pub fn fact(fact: &Fact) -> (&'static str, String) {
     }
 }
 
-/// What is recorded of a fact on this node: `at` is milliseconds since 1970. The end of a term is told of each of its
-/// groups too.
+/// Returns the log entries for an event on `node`. `at` is in milliseconds since 1970. The end of a lease is
+/// also logged once for each group that it killed.
 pub fn lines(told: &Fact, node: &str, at: u64, incident: u64) -> Vec<FactLine> {
     let (kind, text) = fact(told);
     let line = |path: &str, text: &str| {
@@ -142,7 +142,7 @@ pub fn lines(told: &Fact, node: &str, at: u64, incident: u64) -> Vec<FactLine> {
     let name = |name: &Option<Name>| name.as_deref().map_or(Value::Null, Value::from);
     match told {
         Fact::TermOver { term, groups, why } => {
-            let killed = format!("killed here: term {} is over: {why}", term.0);
+            let killed = format!("killed on this node because the lease ended (term {}): {why}", term.0);
             let groups = groups.iter().map(|group| line(group, &killed).with("term", term.0));
             std::iter::once(line("", &text).with("term", term.0)).chain(groups).collect()
         }
@@ -221,6 +221,6 @@ mod tests {
         let told = lines(&over, "h1", 7, 1);
         let paths: Vec<&str> = told.iter().map(|line| line.path.as_str()).collect();
         assert_eq!(paths, ["", "acs", "grid"]);
-        assert_eq!(told[0].text, "term 4 is over: no heartbeat was confirmed in time; killed: acs, grid");
+        assert_eq!(told[0].text, "the lease ended (term 4): no heartbeat was confirmed in time; killed: acs, grid");
     }
 }

@@ -1,28 +1,32 @@
-//! This node's part in a cluster: carries out what [`woodward_engine::cluster`] decides, and tells it what came of it.
+//! This node's part in a failover cluster. It carries out the decisions of [`woodward_engine::cluster`] and
+//! reports the results back.
 //!
 //! ```text
 //! store ◄── transactions, reads ── TASK ── begin, arm, end ──► keeper's lease
-//!   └────── changes, answers ────►  │ ◄──── armed, fired ──────────┘
-//!                                   ├── start, stop ──► LIFE of each group ── activate, deactivate ──► kernel
+//!   └──── changes, responses ────►  │ ◄──── armed, fired ──────────┘
+//!                                   ├── start, stop ──► RUNNER of each group ── (de)activate ──► dispatcher
 //!                                   │ ◄─ up, down ──────┘     │ ◄──── ready, ended ──────────────┘
 //!                                   │                         └── bind, gate, addresses
-//!                                   └──► record, published view
+//!                                   └──► event log, published view
 //! ```
 //!
-//! Nothing here decides who runs what. The [`task`] is one loop around the engine's `Cluster`: whatever happens becomes
-//! an event, what follows is carried out at once, and whatever takes time is a future whose outcome is the next event. A
-//! [`life`] brings one group up and down, in order. All of it lives on the daemon's one thread; if any of it panics, the
-//! daemon ends and its keeper starts the next one, which goes on from what was [`saved`] if the right to run still stands.
+//! Nothing here decides where a group runs. The [`task`] is one loop around the engine's `Cluster`:
+//! everything that happens becomes an input event, and the resulting effects are carried out at once. Slow
+//! work runs as a future whose result is another input event. A [`runner`] starts and stops one group, step
+//! by step.
 //!
-//! * [`handle`]: what the rest of the daemon sees of it.
-//! * [`network`]: addresses and the gate.
+//! All of this runs on the daemon's single thread. A panic terminates the daemon. The keeper then starts a
+//! new daemon, which resumes from the [`saved`] state if the lease is still valid.
+//!
+//! * [`handle`]: the interface for the rest of the daemon.
+//! * [`network`]: virtual IP addresses and the gate.
 //! * [`changes`]: which changes of `[failover]` an apply may make, and when they take effect.
 //! * [`late_hooks`]: `after_stop` hooks after the lease has expired.
-//! * [`token`]: the number of a group's epoch in a file, for its services.
-//! * [`messages`]: what is recorded of it.
-//! * [`fence`]: power fencing by agents.
-//! * [`looks`]: whether they would do when they are needed.
-//! * [`mail`]: who is to be told, by mail or a webhook.
+//! * [`token`]: the file from which services read their fencing token.
+//! * [`messages`]: the texts and fields of cluster events.
+//! * [`fence`]: power fencing with fence agents.
+//! * [`looks`]: periodic checks that the fence agents work.
+//! * [`mail`]: alerts by email or webhook.
 
 mod changes;
 pub mod fence;
@@ -32,7 +36,7 @@ mod life;
 pub mod looks;
 pub mod mail;
 pub mod messages;
-/// Its name in version 0.1.
+/// The name of [`messages`] in version 0.1.
 #[doc(hidden)]
 pub use messages as words;
 mod conditions;
@@ -67,33 +71,33 @@ use mail::Mail;
 use network::Network;
 use saved::SavedFile;
 
-/// How long what an earlier life left behind may take to die.
+/// How long to wait for killed processes from an earlier run to exit.
 const LEFTOVERS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Why this node cannot take part.
+/// The reason why this node cannot join the cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum Problem {
-    /// What would have to die at the deadline cannot be told apart.
+    /// Without cgroups, the processes that must be killed when the lease expires cannot be identified.
     #[error("cannot run {group}: [failover] needs cgroups to kill the group, and they are not available")]
     NoControlGroups {
-        /// Which tree.
+        /// The name of the group.
         group: Name,
     },
-    /// What an earlier life left does not die.
+    /// Processes from an earlier run did not exit after being killed.
     #[error("cannot run {group}: processes {left:?} from an earlier run were killed but have not exited")]
     Undead {
-        /// Which tree.
+        /// The name of the group.
         group: Name,
-        /// Process ids.
+        /// The PIDs of the remaining processes.
         left: Vec<i32>,
     },
-    /// Addresses or the gate.
+    /// The virtual IP addresses or the gate cannot be set up.
     #[error(transparent)]
     Network(#[from] NetError),
 }
 
 impl Problem {
-    /// What to do about it.
+    /// Returns advice on how to fix the problem.
     pub fn hint(&self) -> Option<&'static str> {
         match self {
             Problem::NoControlGroups { .. } => Some("run woodward as root, or in a delegated cgroup"),
@@ -107,17 +111,17 @@ impl Problem {
     }
 }
 
-/// Everything that is there before the kernel begins.
+/// The cluster state that is set up before the dispatcher starts.
 pub struct Prepared {
     node: Name,
     os: Os,
     lease: Lease,
     run: PathBuf,
-    /// The greatest term that a keeper of this host has held since it was booted.
+    /// The highest term that a keeper on this host has held since boot.
     after: Term,
-    /// A word that changes with its settings.
+    /// A fingerprint of the settings that must be the same on all nodes.
     settings: Name,
-    /// What this host offers to `strict` groups; `None` if the caller has not said.
+    /// What this host offers to `strict` groups, or `None` if the caller has not set it.
     site: Option<Site>,
     saved: Option<Saved>,
     file: SavedFile,
@@ -127,8 +131,10 @@ pub struct Prepared {
     news: UnboundedReceiver<News>,
 }
 
-/// Looks at what an earlier daemon left: groups whose right to run still stands go on, and everything of all others is
-/// killed before this returns. `run`: directory of the run state. At least one of the plans is a group.
+/// Takes over from an earlier daemon. Groups whose lease is still valid keep running, and all processes of
+/// the other groups are killed before this returns.
+///
+/// `run` is the directory of the run state. At least one of `plans` must be a failover group.
 pub async fn prepare(os: &Os, run: &Path, node: &Name, plans: &[Plan]) -> Result<Prepared, Problem> {
     let lease = os.lease();
     let found = lease.found();
@@ -136,7 +142,7 @@ pub async fn prepare(os: &Os, run: &Path, node: &Name, plans: &[Plan]) -> Result
     let saved = file.read(os.keeper()).and_then(|saved| saved::still_standing(saved, found.as_ref()));
     let after = found.map(|found| found.term).unwrap_or_default();
     if saved.is_none() && after != Term::default() {
-        // It may stand still, and nobody goes on with it.
+        // The earlier lease may still be valid, but this daemon will not resume it.
         lease.end(after);
     }
     let after = after.max(file.own());
@@ -206,12 +212,13 @@ fn no_control_groups(group: &Name) -> Problem {
 }
 
 impl Prepared {
-    /// What the kernel shares with it.
+    /// Returns the state of the groups, which is shared with the dispatcher.
     pub fn groups(&self) -> Groups {
         self.groups.clone()
     }
 
-    /// A word that changes with the settings that all nodes should have alike: nodes that differ say so.
+    /// Sets the fingerprint of the settings that must be the same on all nodes. The cluster status reports
+    /// nodes whose fingerprint differs.
     pub fn with_settings(self, version: &str) -> Prepared {
         Prepared { settings: version.into(), ..self }
     }
@@ -221,8 +228,8 @@ impl Prepared {
         Prepared { site: Some(site), ..self }
     }
 
-    /// Joins. The task ends when this node has left in order ([`woodward_engine::cluster::Request::Leave`]), and else only
-    /// by a panic.
+    /// Starts the cluster task, which joins the cluster. The task runs until this node has left cleanly
+    /// ([`woodward_engine::cluster::Request::Leave`]) or it panics.
     pub fn start(
         self,
         kernel: crate::runtime::Handle,
@@ -247,7 +254,8 @@ fn failovers<P: Borrow<Plan>>(plans: &[P]) -> impl Iterator<Item = &Failover> {
     plans.iter().filter_map(|plan| plan.borrow().failover.as_ref())
 }
 
-/// This node's part. All its groups have one rhythm ([`crate::plan::together`]).
+/// Builds the engine's configuration for this node. All its groups have the same timing profile, which
+/// [`crate::plan::together`] checks.
 fn config<P: Borrow<Plan>>(node: &Name, plans: &[P], after: Term, settings: &Name) -> Config {
     let timing = failovers(plans).next().map_or(Timing::NORMAL, |failover| failover.timing);
     let groups = failovers(plans).map(|failover| failover.group.clone()).collect();

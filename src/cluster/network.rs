@@ -15,8 +15,9 @@ use crate::os::net::{Net, NetError, Presence};
 use crate::os::{TreeGroup, clock};
 use crate::plan::failover::{Address, Failover};
 
-/// How long a virtual IPv4 address waits for the host's own address in its subnet to come back. If ours came first, the host's
-/// would become a secondary address, which the kernel deletes when ours expires.
+/// How long a virtual IPv4 address waits for the host's own address in its subnet to come back. If the
+/// virtual address came first, the host's would become a secondary address, which the kernel deletes when the
+/// virtual one expires.
 const HOST_ADDRESS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The network state of all groups on this node. Cheap to clone.
@@ -25,7 +26,7 @@ pub(super) struct Network(Arc<Shared>);
 
 struct Shared {
     run: PathBuf,
-    /// The cgroup that contains those of all trees.
+    /// The cgroup that contains the cgroups of all trees.
     root: PathBuf,
     lease: Lease,
     /// When the lease expires.
@@ -40,11 +41,11 @@ struct Group {
     directory: TreeGroup,
     /// The term that the group is bound to; `None` once its lease has expired.
     term: Option<Term>,
-    /// Its addresses should be up.
+    /// Whether the group's addresses should be up.
     shown: bool,
     /// What the keeper was last asked to renew.
     bound: Option<Vec<Renewal>>,
-    /// One for each address.
+    /// The state of each address, in the same order.
     watches: Vec<Watch>,
 }
 
@@ -60,7 +61,8 @@ struct Watch {
 }
 
 impl Network {
-    /// `fresh`: no group of an earlier daemon continues, so its addresses and its gate are removed.
+    /// Sets up the network state. If `fresh`, no group of an earlier daemon continues, so that daemon's
+    /// addresses and gate are removed.
     pub(super) fn open(
         run: &Path,
         lease: Lease,
@@ -90,7 +92,8 @@ impl Network {
         self.0.deadline.store(deadline.0, Ordering::Relaxed);
     }
 
-    /// The lease has expired: no address of a group that is still here may be restored, not even in a later term.
+    /// Removes all addresses because the lease has expired. They are never restored for these runs, not even
+    /// in a later term.
     pub(super) fn expire(&self) {
         for (name, group) in self.lock().iter_mut() {
             group.term = None;
@@ -146,7 +149,7 @@ impl Network {
             .is_none_or(|group| group.term.is_none() || group.matches(failover))
     }
 
-    /// Takes over a group that an earlier daemon left running; `shown` if its addresses are up.
+    /// Takes over a group that an earlier daemon left running. `shown` says whether its addresses are up.
     pub(super) fn find(
         &self,
         name: &Name,
@@ -200,9 +203,11 @@ impl Network {
         old.give_way_to(&group.presence)
     }
 
-    /// Restores the addresses that are missing and keeps the host's own addresses in front of ours. Returns events to record.
+    /// Restores missing addresses and keeps the host's own addresses in front of the virtual ones. Returns
+    /// events to record.
     ///
-    /// Call it before each renewal: the keeper's message would recreate a deleted address whatever the state of its device.
+    /// Call it before each renewal, because the keeper's renewal would recreate a deleted address whatever
+    /// the state of its device.
     pub(super) fn restore(&self) -> Vec<(Name, String)> {
         self.restore_all(&mut self.lock())
     }
@@ -285,7 +290,7 @@ impl Network {
             return Ok(());
         }
         let term = group.term.ok_or("the lease has expired")?;
-        // After a daemon restart the group is shown already, and `restore` looks after its addresses.
+        // After a daemon restart the addresses are already up, and `restore` looks after them.
         if !group.shown {
             group.presence.appear(self.left()).map_err(|error| error.to_string())?;
             group.shown = true;
@@ -326,7 +331,7 @@ impl Network {
         Ok(presence)
     }
 
-    /// Raises the gate again after another program has removed it. Returns false if no group uses it.
+    /// Recreates the gate after another program has removed it. Returns false if no group uses it.
     pub(super) fn mend_gate(&self) -> Result<bool, NetError> {
         let groups = self.lock();
         let is_used = groups.values().any(|group| group.presence.has_gate());
@@ -336,7 +341,7 @@ impl Network {
         Ok(is_used)
     }
 
-    /// Runs an operation on the gate, and raises the gate first if it does not exist.
+    /// Runs an operation on the gate. If it fails, recreates the gate and tries once more.
     fn with_gate(
         &self,
         groups: &Groups,

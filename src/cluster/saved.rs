@@ -1,7 +1,8 @@
-//! What the next daemon of this node must know to go on with what runs: `cluster.json` in the run state.
+//! The state that this node's next daemon needs to take over the running groups: `cluster.json` in the run
+//! state.
 //!
-//! It counts for the keeper that wrote it alone, and only while that keeper holds a deadline for the same term. The
-//! deadline itself is not in it: the keeper has it.
+//! The file is valid only under the keeper for which it was written, and only while that keeper holds a
+//! deadline for the same term. The deadline is not in the file, because the keeper has it.
 
 use std::fs;
 use std::io;
@@ -17,19 +18,19 @@ use woodward_engine::cluster::{Epoch, Saved, Term, Timing, Value};
 use crate::os::{clock, lease};
 use crate::store::codec::{self, Prefix};
 
-/// The file, and what stands in it.
+/// The file, and what was last written to it.
 pub(super) struct SavedFile {
     path: PathBuf,
     written: Option<Words>,
-    /// It could not be written the last time: there is none now.
+    /// Whether the last write failed, in which case the file has been removed.
     lost: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Words {
-    /// The keeper, and when it was started.
+    /// The PID and start time of the keeper.
     keeper: (i32, u64),
-    /// Of which boot.
+    /// The boot ID.
     #[serde(default)]
     boot: String,
     term: u64,
@@ -46,7 +47,7 @@ struct HeldWords {
     group: String,
     epoch: u64,
     up: bool,
-    /// Why it is being brought down, as an owner key has it.
+    /// Why the group is being stopped, encoded like the value of an owner key.
     stopping: Option<String>,
 }
 
@@ -55,7 +56,8 @@ impl SavedFile {
         SavedFile { path, written: None, lost: false }
     }
 
-    /// What an earlier daemon of this keeper wrote. The deadline has yet to be asked for.
+    /// Reads the state that an earlier daemon wrote under this keeper. The caller must get the deadline from
+    /// the keeper.
     pub(super) fn read(&self, keeper: i32) -> Option<Saved> {
         let Words { keeper: writer, term, revision, seen, groups, .. } = self.words()?;
         (writer == name_of(keeper)).then(|| Saved {
@@ -72,7 +74,8 @@ impl SavedFile {
         self.words()?.timing.map(|[beat, hold, wait]| Timing { beat, hold, wait })
     }
 
-    /// The term of the last keeper on this host since it was booted. What that one ran is ended before anything begins.
+    /// Returns the term of this host's last keeper since boot. That keeper's processes are killed before
+    /// anything starts.
     pub(super) fn own(&self) -> Term {
         let words = self.words().filter(|words| !words.boot.is_empty() && words.boot == boot());
         words.map(|words| Term(words.term)).unwrap_or_default()
@@ -82,7 +85,8 @@ impl SavedFile {
         serde_json::from_slice(&fs::read(&self.path).ok()?).ok()
     }
 
-    /// Writes it if it says something else than before; true: that could not be done the last time. An error is told once.
+    /// Writes the state if it has changed. Returns true if this write succeeded after a failed one. Only the
+    /// first of consecutive errors is returned.
     pub(super) fn write(&mut self, keeper: i32, saved: Option<Saved>, timing: Timing) -> io::Result<bool> {
         let words = saved.map(|saved| Words {
             keeper: name_of(keeper),
@@ -97,8 +101,9 @@ impl SavedFile {
             return Ok(false);
         }
         let put = self.put(words.as_ref()).or_else(|_| {
-            // By what stands there the next daemon would run again what others have by now; without it, it joins anew. On a full
-            // disk that makes the room.
+            // With a stale file, the next daemon would run groups that other nodes own by now; without a
+            // file, it rejoins. On a full disk, removing the file also frees the space for the second
+            // attempt.
             let _ = fs::remove_file(&self.path);
             self.put(words.as_ref())
         });
@@ -139,7 +144,7 @@ fn held_words(held: Held) -> HeldWords {
 fn held(words: HeldWords) -> Held {
     let why = |text: String| match Prefix::of("x").read(b"/woodward/x/group/x/owner", text.as_bytes()) {
         Ok((_, Value::Owner(owner))) => owner.why,
-        // It was to go, whatever for.
+        // The group was being stopped, so any reason will do.
         _ => Why::Left,
     };
     Held {
@@ -150,7 +155,7 @@ fn held(words: HeldWords) -> Held {
     }
 }
 
-/// What was saved, if the keeper holds a deadline for that term which is still to come.
+/// Returns `saved` with its deadline, if the keeper holds an unexpired lease for the same term.
 pub(super) fn still_standing(saved: Saved, found: Option<&lease::Held>) -> Option<Saved> {
     let found = found.filter(|found| found.term == saved.term && found.fired.is_none())?;
     let deadline = found.deadline.filter(|deadline| *deadline > clock::lasting())?;
@@ -171,7 +176,7 @@ fn boot() -> String {
     clock::boot().unwrap_or_default()
 }
 
-/// A process, told apart from any other of this boot.
+/// Identifies a process uniquely within this boot, by PID and start time.
 fn name_of(pid: i32) -> (i32, u64) {
     (pid, clock::started(pid))
 }
@@ -190,7 +195,7 @@ mod tests {
         let (before, after) = (of(vec![held]), of(Vec::new()));
         assert!(matches!(file.write(keeper, Some(before.clone()), Timing::CALM), Ok(false)));
         assert_eq!((file.read(keeper), file.timing()), (Some(before), Some(Timing::CALM)));
-        // As on a full disk.
+        // This makes the write fail, like a full disk.
         let new = dir.path().join("cluster.new");
         fs::create_dir(&new).expect("it is in the way");
         assert!(file.write(keeper, Some(after.clone()), Timing::CALM).is_err());

@@ -1,9 +1,15 @@
-//! The one loop around the engine's `Cluster`.
+//! The event loop around the engine's `Cluster`.
 //!
-//! A turn takes one event, hands it over with the time, writes down what the next daemon must know, carries out what
-//! follows, and publishes. It awaits nothing: transactions, reads, commands are futures of their own, so that no beat
-//! waits for anything. Time passes last: what has been said up to a moment is heard before it is concluded that nobody
-//! said anything.
+//! Each turn does the following:
+//!
+//! 1. Passes one input event and the current time to the engine.
+//! 2. Saves the state for the next daemon.
+//! 3. Carries out the effects.
+//! 4. Publishes the new view.
+//!
+//! A turn never awaits. Transactions, reads and commands run as separate futures, so that nothing delays a
+//! heartbeat. Timers have the lowest priority: all pending input is handled before a node is found to be
+//! silent.
 
 use std::collections::HashMap;
 use std::future::pending;
@@ -40,7 +46,7 @@ use crate::runtime::command;
 use crate::runtime::groups::{Happening, News};
 use crate::store::{Snapshot, Store, StoreError, Watched};
 
-/// A store that could not be read is asked again after this time.
+/// The delay before a failed read of the cluster state is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// How long the probe of a group may take.
@@ -49,7 +55,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often addresses are checked between lease renewals. A pause has no renewals.
 const ADDRESS_CHECK: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// The state of the event loop.
 pub(super) struct Task {
     cluster: Cluster,
     effects: Vec<Effect>,
@@ -68,17 +74,17 @@ pub(super) struct Task {
     keeper: i32,
     saved: SavedFile,
     lives: HashMap<Name, UnboundedSender<Word>>,
-    /// Each life holds a read lock while it runs late `after_stop` hooks.
+    /// Each runner holds a read lock while it runs late `after_stop` hooks.
     cleaning: Arc<RwLock<()>>,
-    /// Everything that takes time; a panic in any of it is one of this task.
+    /// All background work. A panic in a job is propagated to this task.
     jobs: JoinSet<()>,
-    /// What jobs and lives have to say.
+    /// The channel for input events from jobs and runners.
     heard: UnboundedSender<Event>,
     hearing: UnboundedReceiver<Event>,
-    /// Registers that were read.
+    /// The channel for snapshots of the cluster state.
     read: UnboundedSender<Snapshot>,
     reading: UnboundedReceiver<Snapshot>,
-    /// One of them is on its way.
+    /// Whether a read of the cluster state is in progress.
     reads: bool,
     watch: Option<UnboundedReceiver<Watched>>,
     leasing: UnboundedReceiver<LeaseEvent>,
@@ -89,16 +95,16 @@ pub(super) struct Task {
     left: bool,
 }
 
-/// Who waits for an answer.
+/// The caller that waits for the response to a request.
 enum Asked {
     Somebody(oneshot::Sender<Result<(), String>>),
-    /// Whoever wants this node to leave is answered when it has left.
+    /// The caller of `Request::Leave`, which gets its response only when this node has left.
     Leaver(oneshot::Sender<Result<(), String>>),
     Nobody,
 }
 
 impl Task {
-    /// The task and where it publishes.
+    /// Returns the task and the view that it publishes.
     pub(super) fn new(
         prepared: Prepared,
         kernel: Handle,
@@ -133,7 +139,7 @@ impl Task {
             .collect();
         let cluster = match saved {
             Some(saved) => {
-                // The keeper and the other nodes still go by the earlier daemon's timing.
+                // The keeper and the other nodes still use the earlier daemon's timing.
                 let cautious = || cautious_timing(config.timing, saved.deadline.since(now));
                 let recorded = file.timing();
                 let timing = recorded.or_else(|| lasting.then(cautious)).unwrap_or(config.timing);
@@ -210,7 +216,7 @@ impl Task {
         (task, view)
     }
 
-    /// Until this node has left.
+    /// Runs the loop until this node has left the cluster.
     pub(super) async fn run(mut self, mut asks: UnboundedReceiver<Ask>, looks: AgentChecks) {
         self.jobs.spawn(looks.go_on());
         // An earlier release may have accepted other addresses without using them.
@@ -232,7 +238,7 @@ impl Task {
                 _ = address_check.tick() => self.note_network(self.network.restore()),
             }
         }
-        // The daemon exits as soon as it has its answer, which would kill hooks that are still running.
+        // The daemon exits as soon as it has the response, which would kill hooks that are still running.
         let _idle = self.cleaning.write().await;
         for (_, asked) in self.asked.drain() {
             if let Asked::Leaver(answer) = asked {
@@ -242,7 +248,7 @@ impl Task {
         }
     }
 
-    /// One event, and everything that follows from it.
+    /// Passes one input event to the engine and carries out the effects.
     fn turn(&mut self, event: Event) {
         let mut effects = std::mem::take(&mut self.effects);
         self.cluster.handle(clock::lasting(), clock::wall(), event, &mut effects);
@@ -250,7 +256,7 @@ impl Task {
         match self.saved.write(self.keeper, self.cluster.saved(), self.cluster.timing()) {
             Ok(false) => {}
             Ok(true) => {
-                let text = "the cluster state for the next daemon is being saved again";
+                let text = "the cluster state for the next daemon can be saved again";
                 self.note("kept_again", text.to_owned());
             }
             Err(error) => {
@@ -327,7 +333,7 @@ impl Task {
                 Some(Asked::Leaver(answer)) if result.is_ok() => {
                     self.asked.insert(id, Asked::Leaver(answer));
                 }
-                // Whoever asked may have gone away.
+                // The caller may have gone away.
                 Some(Asked::Somebody(answer) | Asked::Leaver(answer)) => drop(answer.send(result)),
                 Some(Asked::Nobody) | None => {}
             },
@@ -339,7 +345,7 @@ impl Task {
         }
     }
 
-    /// Runs the command that says whether a group could run here.
+    /// Runs the `probe` command, which checks whether a group could run on this node.
     fn probe(&mut self, group: Name) {
         let plans = self.kernel.heads();
         let own = failovers(&plans).find(|failover| failover.group.name == group);
@@ -351,7 +357,7 @@ impl Task {
         });
     }
 
-    /// Runs `before_move`, while the group runs on.
+    /// Runs the `before_move` commands while the group keeps running.
     fn prepare(&mut self, group: Name, epoch: Epoch) {
         let plans = self.kernel.heads();
         let own = failovers(&plans).find(|failover| failover.group.name == group);
@@ -364,7 +370,7 @@ impl Task {
         });
     }
 
-    /// Asks the agents of these groups, each once.
+    /// Fences `node` with the agents of these groups, without duplicates.
     fn fence(&mut self, node: Name, groups: &[Name]) {
         let plans = self.kernel.heads();
         let of_groups = failovers(&plans).filter(|failover| groups.contains(&failover.group.name));
@@ -378,9 +384,9 @@ impl Task {
         self.jobs.spawn(async move {
             let cut = fence::cut(&os, &node, &agents).await;
             let result = cut.as_ref().map(drop).map_err(String::clone);
-            // The task has ended if nobody hears it.
+            // Sending fails only if the task has exited.
             let _ = heard.send(Event::Fenced { node: node.clone(), result });
-            // Others take over meanwhile.
+            // Other nodes can take over while the node is switched on again.
             let again = cut.unwrap_or_default();
             if let Err(why) = fence::switch_on(&os, &node, &again).await {
                 let text = format!("{node} was fenced but cannot be switched on again: {why}");
@@ -390,17 +396,19 @@ impl Task {
         });
     }
 
-    /// What takes time: its outcome is an event.
+    /// Runs `outcome` in the background and feeds its result to the loop as an input event.
     fn later(&mut self, outcome: impl Future<Output = Event> + Send + 'static) {
         let heard = self.heard.clone();
         self.jobs.spawn(async move {
-            // The task has ended if nobody hears it.
+            // Sending fails only if the task has exited.
             let _ = heard.send(outcome.await);
         });
     }
 
-    /// Reads the register, again and again until it can be read; the outcome is followed by a watch. The engine asks anew as long as
-    /// it has no answer: who reads already goes on.
+    /// Reads the cluster state in the background, retrying until it succeeds. A watch starts from the result.
+    ///
+    /// The engine repeats its request until it has a snapshot, so this does not start a second read while one
+    /// is in progress.
     fn read_register(&mut self) {
         self.watch = None;
         if std::mem::replace(&mut self.reads, true) {
@@ -411,7 +419,7 @@ impl Task {
         self.jobs.spawn(async move {
             loop {
                 match store.read().await {
-                    // The task has ended if nobody hears it.
+                    // Sending fails only if the task has exited.
                     Ok(snapshot) => return drop(read.send(snapshot)),
                     Err(error @ StoreError::Refused { .. }) => {
                         let why = error.to_string();
@@ -480,7 +488,8 @@ impl Task {
         }
     }
 
-    /// The kernel has refused to renew something: somebody has taken it away.
+    /// Restores the addresses and the gate after the kernel has refused a renewal, which means that another
+    /// program has removed them.
     fn mend(&self, refused: Refusal) {
         let Refusal { messages, errno } = refused;
         let why = std::io::Error::from_raw_os_error(errno);
@@ -495,11 +504,11 @@ impl Task {
         self.note("network_mended", text);
     }
 
-    /// Nothing of any group runs by right any more.
+    /// Tells the network and all runners that the lease has ended.
     fn over(&mut self) {
         self.network.expire();
         for life in self.lives.values() {
-            // A life ends with this task alone.
+            // A runner exits only together with this task.
             let _ = life.send(Word::Over);
         }
     }
@@ -542,14 +551,14 @@ impl Task {
 
     fn tell_life(&self, group: &Name, word: Word) {
         if let Some(life) = self.lives.get(group) {
-            // A life ends with this task alone.
+            // A runner exits only together with this task.
             let _ = life.send(word);
         }
     }
 
-    /// What is known already, as an event of its own.
+    /// Queues an input event for a later turn.
     fn hear_later(&self, event: Event) {
-        // This task itself hears it.
+        // This task holds the receiver, so sending cannot fail.
         let _ = self.heard.send(event);
     }
 
@@ -565,7 +574,7 @@ impl Task {
     }
 }
 
-/// Resolves at this moment; never without one.
+/// Sleeps until `deadline`, or forever if there is none.
 async fn until(deadline: Option<Time>) {
     match deadline {
         Some(at) => tokio::time::sleep(at.since(clock::lasting())).await,
@@ -580,7 +589,7 @@ async fn next(watch: &mut Option<UnboundedReceiver<Watched>>) -> Option<Watched>
     }
 }
 
-/// For tests of the whole program; a release has nothing of it.
+/// Panics if an end-to-end test asks for it. This does nothing in a release build.
 fn fail_on_purpose() {
     #[cfg(debug_assertions)]
     if std::env::var("WOODWARD_DEBUG_PANIC").is_ok_and(|at| at == "cluster") {
@@ -588,7 +597,7 @@ fn fail_on_purpose() {
     }
 }
 
-/// A panic goes on.
+/// Resumes the panic of a job that has panicked.
 fn hear_job(done: Result<(), JoinError>) {
     if let Err(error) = done
         && error.is_panic()

@@ -1,4 +1,4 @@
-//! Fence agents, sendmail and a webhook that are not real, run by a real keeper.
+//! Tests of fencing and alerts, with mock fence agents, sendmail and webhook, and a real keeper.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -27,13 +27,13 @@ async fn bed() -> Bed {
 }
 
 impl Bed {
-    /// A program that this shell text is; `$dir` is the bed's directory.
+    /// Writes a shell script and returns its path. In the script, `$dir` is the harness's directory.
     fn program(&self, name: &str, text: &str) -> String {
         let file = self.dir.path().join(name);
         let text = format!("#!/bin/sh\ndir={}\n{text}\n", self.dir.path().display());
         std::fs::write(&file, text).expect("a program can be written");
         std::fs::set_permissions(&file, PermissionsExt::from_mode(0o755)).expect("it can be made executable");
-        // What somebody writes cannot be executed.
+        // A file cannot be executed while any process has it open for writing.
         crate::os::tests::closed_everywhere();
         file.display().to_string()
     }
@@ -49,7 +49,7 @@ impl Bed {
         }
     }
 
-    /// Mail that this shell text delivers.
+    /// Returns a `Mail` that delivers with this shell script as its sendmail.
     fn mail_by(&self, sendmail: &str) -> Mail {
         let sendmail = vec![self.program("sendmail", sendmail)];
         let settings = Settings { to: vec!["ops@site".to_owned()], sendmail, ..settings() };
@@ -60,7 +60,7 @@ impl Bed {
         std::fs::read_to_string(self.dir.path().join(name)).unwrap_or_default()
     }
 
-    /// Waits until a file says something.
+    /// Waits until a file is not empty, and returns its contents.
     async fn written(&self, name: &str) -> String {
         let tried = async {
             while self.read(name).is_empty() {
@@ -72,7 +72,7 @@ impl Bed {
     }
 }
 
-/// Notes what it reads; `off` is remembered and told by `status`.
+/// A fence agent that logs its input. After `off`, `status` reports that the node is off.
 const SWITCH: &str = r#"
 options=$(cat); echo "$options" >>$dir/asked
 case "$options" in
@@ -131,7 +131,7 @@ async fn an_agent_that_hangs_lies_or_is_not_there_has_failed_and_tells_no_secret
     let mut why = String::new();
     for _ in 0..20 {
         why = fence(&bed.os, "h2", &agents).await.expect_err("none has done it");
-        // On a busy machine its last answer may come too late.
+        // On a busy machine the last status query may time out.
         if !why.contains("lies: action=") {
             break;
         }
@@ -250,7 +250,7 @@ async fn a_move_is_mailed_and_posted() {
 async fn a_way_that_hangs_holds_nobody_up_and_what_is_lost_is_counted() {
     let bed = bed().await;
     let mail = bed.mail_by("cat >/dev/null; sleep 1000");
-    // One is being delivered, and the queue is full.
+    // One alert is being delivered, and the rest fill the queue.
     for _ in 0..100 {
         mail.tell(&moved());
     }
@@ -264,7 +264,7 @@ async fn what_goes_on_and_on_is_said_once() {
     for _ in 0..5 {
         mail.tell(&Fact::Fenced { node: "h1".into(), result: Err("no route".to_owned()) });
     }
-    // An election: over before anybody need know.
+    // An outage as short as a leader election causes no alert.
     mail.tell(&Fact::StoreAway { left: 900 });
     mail.tell(&Fact::StoreBack);
     mail.tell(&moved());
@@ -284,7 +284,7 @@ async fn each_long_absence_of_the_store_is_told_and_its_end_too() {
     let bed = bed().await;
     let mail = bed.mail_by("grep Subject >>$dir/mails");
     let passes = async |time: u64| {
-        // Whoever begins to wait does so before that.
+        // Let the spawned task start its timer before the clock advances.
         tokio::task::yield_now().await;
         tokio::time::pause();
         tokio::time::advance(Duration::from_secs(time)).await;
@@ -302,12 +302,12 @@ async fn each_long_absence_of_the_store_is_told_and_its_end_too() {
     mail.tell(&Fact::StoreAway { left: 900 });
     passes(6).await;
     told(away, 1).await;
-    // Its right to run is over by then.
+    // The lease has expired by now, so the node rejoins.
     mail.tell(&Fact::Joined { term: Term(2) });
     told(back, 1).await;
     mail.tell(&Fact::StoreAway { left: 900 });
     passes(6).await;
-    // One that comes and goes is not told each time, but people do not go on thinking that it is there.
+    // A second outage soon after the first is not reported at once, but it is reported if it lasts.
     mail.tell(&moved());
     told("acs moves", 1).await;
     assert_eq!(bed.read("mails").matches(away).count(), 1);
@@ -317,7 +317,7 @@ async fn each_long_absence_of_the_store_is_told_and_its_end_too() {
     told(back, 2).await;
 }
 
-/// Else a disk that hangs would cost a node its beats, and with them its groups.
+/// Otherwise a hung disk would stop the node's heartbeats, and the node would lose its groups.
 #[tokio::test]
 async fn an_options_file_that_cannot_be_read_in_time_holds_up_nobody_else() {
     let bed = bed().await;
@@ -330,7 +330,7 @@ async fn an_options_file_that_cannot_be_read_in_time_holds_up_nobody_else() {
     };
     let why = fence(&bed.os, "h2", &[agent]).await.expect_err("nobody has said its options");
     assert!(why.ends_with("/options: timed out"), "{why}");
-    // Whoever reads it is let go.
+    // Unblock the thread that is still reading the pipe.
     std::fs::write(&fifo, "").expect("somebody reads");
 }
 

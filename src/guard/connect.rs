@@ -1,4 +1,4 @@
-//! `woodward guard connect`: says the preamble for a client that cannot.
+//! `woodward guard connect`: sends the preamble on behalf of a client that cannot send it itself.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream, ToSocketAddrs};
@@ -10,9 +10,9 @@ use nix::sys::socket::{setsockopt, sockopt};
 use super::preamble::{MAX_LINE, Preamble, understand};
 use crate::report::{Code, Failure, say};
 
-/// For the proxy to answer.
+/// How long the proxy may take to respond.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Before the next connection is taken when none could be.
+/// The delay after a failed `accept`.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Connect through a guard proxy with this service's fencing token
@@ -34,7 +34,7 @@ pub struct Args {
     listen: Option<String>,
 }
 
-/// Connects.
+/// Runs `guard connect`.
 pub(crate) fn run(args: Args) -> Result<ExitCode, Failure> {
     let group = super::group(args.group.as_ref())?;
     super::token()?;
@@ -43,7 +43,7 @@ pub(crate) fn run(args: Args) -> Result<ExitCode, Failure> {
         let back = proxy.try_clone().map_err(lost)?;
         std::thread::spawn(move || {
             let copied = pass(io::stdin().lock(), &proxy);
-            // The end of the input is passed on, no more: what comes back may go on.
+            // Close only the sending side, because the response may continue.
             let _ = copied.and_then(|()| proxy.shutdown(Shutdown::Write));
         });
         pass(&back, io::stdout().lock()).map_err(lost)?;
@@ -56,7 +56,7 @@ pub(crate) fn run(args: Args) -> Result<ExitCode, Failure> {
     }
     loop {
         let Ok((client, _)) = listener.accept() else {
-            // No descriptor is left: some connection will end.
+            // The process is out of file descriptors until a connection closes.
             std::thread::park_timeout(RETRY_DELAY);
             continue;
         };
@@ -65,23 +65,23 @@ pub(crate) fn run(args: Args) -> Result<ExitCode, Failure> {
             Ok(proxy) => both_ways(&client, &proxy),
             Err(failure) => say(failure),
         });
-        // No more threads are allowed here: this connection is closed, and the others go on.
+        // The thread limit has been reached. This connection is closed, and the others continue.
         if let Err(e) = begun {
             say(format_args!("cannot connect to {}: {e}", args.proxy));
         }
     }
 }
 
-/// A connection that was let in.
+/// Connects to the proxy and sends the preamble. Returns the stream once the proxy has accepted the token.
 fn connect(proxy: &str, group: &str) -> Result<TcpStream, Failure> {
     let cannot =
         |why: &dyn std::fmt::Display| Failure::new(Code::Failed, format!("cannot connect to {proxy}: {why}"));
-    // Each time anew: a group may go on under another token.
+    // The token is read for each connection, because a running group may get a new one.
     let preamble = Preamble { group: group.to_owned(), epoch: super::token()? };
     let mut stream = reach(proxy).map_err(|e| cannot(&e))?;
     stream.write_all(preamble.line().as_bytes()).map_err(|e| cannot(&e))?;
     stream.set_read_timeout(Some(TIMEOUT)).map_err(|e| cannot(&e))?;
-    // No more than the line may be read ahead.
+    // Read byte by byte, so that nothing after the line is consumed.
     let (mut line, mut byte) = (Vec::new(), [0]);
     while line.len() < MAX_LINE && stream.read(&mut byte).map_err(|e| cannot(&e))? == 1 && byte != *b"\n" {
         line.extend(byte);
@@ -92,7 +92,8 @@ fn connect(proxy: &str, group: &str) -> Result<TcpStream, Failure> {
     Ok(stream)
 }
 
-/// At the first of its addresses where somebody answers: a name may have one of IPv6, and the proxy listen at the other.
+/// Connects to the first address of `proxy` that accepts. A name may resolve to IPv6 while the proxy listens
+/// only on IPv4.
 fn reach(proxy: impl ToSocketAddrs) -> io::Result<TcpStream> {
     let mut why = io::Error::other("no address");
     for address in proxy.to_socket_addrs()? {
@@ -108,14 +109,15 @@ fn lost(e: io::Error) -> Failure {
     Failure::new(Code::Failed, format!("the connection was lost: {e}"))
 }
 
-/// Passes on until one of the two is lost or both have ended.
+/// Forwards data in both directions until one connection breaks or both have closed.
 fn both_ways(client: &TcpStream, proxy: &TcpStream) {
     let one = |from: &TcpStream, to: &TcpStream| match pass(from, to) {
         Ok(()) => _ = to.shutdown(Shutdown::Write),
         Err(_) => {
-            // Whoever is left must not take it for an orderly end, as if all had been said.
+            // Reset both connections, so that the remaining peer does not mistake this for a clean end of the
+            // data.
             [client, proxy].into_iter().for_each(reset_when_closed);
-            // Wakes the other direction, which reads there and writes here.
+            // Wake the thread for the other direction, which reads from `to` and writes to `from`.
             let _ = to.shutdown(Shutdown::Read);
             let _ = from.shutdown(Shutdown::Write);
         }
@@ -148,7 +150,7 @@ fn pass(from: impl Read, mut to: impl Write) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    /// Both ends of a connection.
+    /// Returns both ends of a TCP connection.
     fn pair() -> (TcpStream, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let one = TcpStream::connect(listener.local_addr().expect("an address")).expect("connected");

@@ -1,4 +1,5 @@
-//! `woodward guard lock`: a file beside what is shared that says under which epoch it is in use.
+//! `woodward guard lock`: a lock file next to a shared resource, which records the epoch that is using the
+//! resource.
 //!
 //! ```text
 //! woodward lock 1
@@ -7,10 +8,13 @@
 //! node h2
 //! ```
 //!
-//! It is never locked and never removed: whoever has a greater epoch puts another one in its place, whoever has a smaller
-//! one stops. So nobody waits for one who is dead. A new file is written beside it and flushed (`O_EXCL`, `fsync`) *before*
-//! the old one is read; between reading and the rename lies next to nothing, and afterwards it is read back. Should an old
-//! one have been frozen in just that instant, the new one finds the wrong epoch at its next look and puts its own back.
+//! The file is never locked with `flock` and never removed. A guard with a higher epoch replaces it, and a
+//! guard with a lower epoch stops. So no guard ever waits for a dead one.
+//!
+//! The new file is written and synced (`O_EXCL`, `fsync`) *before* the old one is read, which keeps the
+//! window between the read and the rename very short. The file is then read back. If an older guard was
+//! frozen in exactly that window, the newer guard finds the wrong epoch at its next check and restores its
+//! own.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -27,9 +31,9 @@ use crate::os::dead_man_timer::{BoundCommand, DeadManTimer};
 use crate::report::{Code, Failure, say};
 
 const MARK: &str = "woodward lock 1";
-/// After this time a file that was not whole is looked at once more.
+/// The delay before an incomplete file is read once more.
 const SETTLES: Duration = Duration::from_millis(50);
-/// How often it tries to put its record there, against others who do the same.
+/// How many times a guard tries to write the file while other guards compete for it.
 const ATTEMPTS: usize = 20;
 
 /// Run a command until a newer fencing token takes its lock file
@@ -55,7 +59,7 @@ pub struct Args {
     command: Vec<OsString>,
 }
 
-/// Runs the command.
+/// Runs `guard lock`: takes the lock, then runs the command until it exits or the lock is lost.
 pub(crate) fn run(args: Args) -> Result<ExitCode, Failure> {
     if args.fuse < args.every * 2 {
         return Err(Failure::usage("cannot guard: --fuse must be at least twice --every"));
@@ -76,7 +80,8 @@ pub(crate) fn run(args: Args) -> Result<ExitCode, Failure> {
     let (tell, told) = channel();
     let every = args.every;
     let mut looking = lock.clone();
-    // Beside: a file server that hangs is no reason to kill the command, and must not keep us from hearing of anything else.
+    // The file is watched on another thread. A hung file server is no reason to kill the command, and must
+    // not block this loop.
     std::thread::spawn(move || looking.watch(every, &tell));
     loop {
         dead_man_timer.renew().map_err(cannot)?;
@@ -90,7 +95,7 @@ pub(crate) fn run(args: Args) -> Result<ExitCode, Failure> {
     }
 }
 
-/// What is in the file.
+/// The contents of the lock file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Record {
     group: String,
@@ -115,19 +120,19 @@ impl Record {
         Some(Record { group, epoch, node: node.map_or(Some(None), |node| node.map(Some))? })
     }
 
-    /// Who has it, for people.
+    /// Describes who holds the lock, for error messages.
     fn holder(&self) -> String {
-        let node = self.node.as_deref().unwrap_or("somebody");
+        let node = self.node.as_deref().unwrap_or("an unnamed node");
         format!("{node} holds it with token {}", self.epoch)
     }
 }
 
-/// Why the file is not ours.
+/// The reason why this guard does not hold the lock.
 #[derive(Debug)]
 enum Why {
-    /// Somebody else has a better right.
+    /// The file belongs to another guard, or is not a lock file.
     Lost(String),
-    /// Nobody knows.
+    /// The file could not be accessed, so its holder is unknown.
     Io(io::Error),
 }
 
@@ -152,11 +157,11 @@ impl Lock {
         Failure::new(Code::Failed, format!("cannot {what} {} under token {ours}: {why}", self.file.display()))
     }
 
-    /// What the file says; `None`: it is not there.
+    /// Reads and parses the file. Returns `None` if it does not exist.
     fn current(&self) -> Result<Option<Record>, Why> {
         let mut text = self.text()?;
         if text.as_ref().is_some_and(|text| Record::read(text).is_none()) {
-            // Somebody may be writing it just now.
+            // Another guard may be writing it right now.
             std::thread::park_timeout(SETTLES);
             text = self.text()?;
         }
@@ -174,7 +179,8 @@ impl Lock {
         }
     }
 
-    /// Whether it must be put there: the file is not there, or says something older.
+    /// Returns whether this guard must write the file, because it is missing or has an older epoch. Fails if
+    /// another guard holds it.
     fn wanting(&self) -> Result<bool, Why> {
         let Some(found) = self.current()? else { return Ok(true) };
         let ours = &self.record;
@@ -188,7 +194,7 @@ impl Lock {
         Ok(found.epoch < ours.epoch)
     }
 
-    /// Puts our record there, unless there is a newer one.
+    /// Writes this guard's epoch to the file, unless the file has a newer one.
     fn take(&self) -> Result<(), Why> {
         let name = self.file.file_name().unwrap_or_default().to_string_lossy();
         let node = self.record.node.as_deref().unwrap_or("unnamed");
@@ -209,12 +215,13 @@ impl Lock {
         Err(Why::Lost("other processes keep overwriting it".into()))
     }
 
-    /// Looks again and again; tells when it is lost. What cannot be read is not lost: the command cannot write either.
+    /// Checks the file periodically and sends to `lost` when the lock is lost. An unreadable file does not
+    /// count as lost, because the command cannot write to that storage either.
     fn watch(&mut self, every: Duration, lost: &Sender<Why>) {
         let mut silent = false;
         loop {
             std::thread::park_timeout(every);
-            // The group goes on under a newer token: so does its lock.
+            // If the running group has received a newer token, the lock follows it.
             self.record.epoch = super::token().unwrap_or(self.record.epoch).max(self.record.epoch);
             let looked = match self.wanting() {
                 Ok(true) => {

@@ -1,6 +1,8 @@
-//! What a resource that several nodes share can be put behind, so that nobody who has lost the right to
-//! run still writes to it. Each guard asks for the *fencing token*: the epoch of the group, a number that grows with each
-//! start of the group on whatever node. Whoever comes with a smaller one than was seen before is refused.
+//! Guards for resources that several nodes share. They keep a node that has lost its lease from writing to
+//! the resource.
+//!
+//! Each guard checks the *fencing token*: the group's epoch, a number that increases each time the group
+//! starts on any node. A client is refused if its token is lower than one that the guard has already seen.
 
 pub(crate) mod connect;
 pub(crate) mod lock;
@@ -13,8 +15,8 @@ use std::path::{Path, PathBuf};
 
 use crate::report::{Code, Failure};
 
-/// The token this process runs under: of the file, which also knows when a group goes on under another, else of the
-/// environment.
+/// Returns this process's fencing token. The token file has priority over the environment, because the file
+/// is updated when a running group gets a new epoch.
 fn token() -> Result<u64, Failure> {
     let file = std::env::var_os("FENCING_TOKEN_FILE").map(PathBuf::from);
     let written = file.and_then(|file| std::fs::read_to_string(file).ok());
@@ -27,7 +29,7 @@ fn token() -> Result<u64, Failure> {
     })
 }
 
-/// The group: as said, else the one this process belongs to.
+/// Returns the given group name, or else the group that this process belongs to.
 fn group(given: Option<&String>) -> Result<String, Failure> {
     let group = given.cloned().or_else(|| std::env::var("WOODWARD_GROUP").ok()).ok_or_else(|| {
         Failure::usage("cannot guard: no group was specified").hint("pass --group, or set WOODWARD_GROUP")
@@ -38,14 +40,14 @@ fn group(given: Option<&String>) -> Result<String, Failure> {
     }
 }
 
-/// Puts `text` into `file` by way of `new`, beside it, so that it is there whole or not at all, also after a power cut and on
-/// a file server.
+/// Replaces `file` with `text` atomically and durably, even on a file server. `new` is a temporary path in
+/// the same directory.
 fn lasting(file: &Path, new: &Path, text: &str) -> io::Result<()> {
     written(new, text)?;
     in_place(new, file)
 }
 
-/// A new file with this text, on the disk. One that is left of an earlier attempt is replaced.
+/// Creates the file `new` with `text` and syncs it. A file left by an earlier attempt is replaced.
 fn written(new: &Path, text: &str) -> io::Result<()> {
     match fs::remove_file(new) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
@@ -54,13 +56,13 @@ fn written(new: &Path, text: &str) -> io::Result<()> {
     let mut file = File::options().write(true).create_new(true).open(new)?;
     let whole = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
     if whole.is_err() {
-        // On a full disk each attempt would leave another one.
+        // On a full disk, each attempt would otherwise leave another file behind.
         let _ = fs::remove_file(new);
     }
     whole
 }
 
-/// Moves it to its place, on the disk too.
+/// Renames `new` to `file` and syncs the directory.
 fn in_place(new: &Path, file: &Path) -> io::Result<()> {
     fs::rename(new, file)?;
     let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty());

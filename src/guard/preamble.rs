@@ -1,19 +1,20 @@
-//! What is said before a connection through the proxy begins.
+//! The handshake at the start of a connection through the guard proxy.
 //!
 //! ```text
-//! client  WOODWARD/1 acs 812\n           group, and epoch: FENCING_TOKEN
-//! proxy   WOODWARD/1 ok\n                from here on everything is passed on, in both directions
+//! client  WOODWARD/1 acs 812\n           the group and its epoch (FENCING_TOKEN)
+//! proxy   WOODWARD/1 ok\n                from here on, all data is forwarded in both directions
 //!    or   WOODWARD/1 refused: WHY\n      and the connection is closed
 //! ```
 //!
-//! Both lines are ASCII and at most [`MAX_LINE`] bytes. The client may send on without waiting for the answer.
+//! Both lines are ASCII and at most [`MAX_LINE`] bytes long. The client may send data without waiting for the
+//! response.
 
-/// Bytes of a line with its end.
+/// The maximum length of a line in bytes, including the newline.
 pub(super) const MAX_LINE: usize = 256;
-/// The version of all this.
+/// The name and version of the protocol.
 const MARK: &str = "WOODWARD/1";
 
-/// Who wants to be let in.
+/// The client's first line, which names its group and fencing token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Preamble {
     pub group: String,
@@ -21,17 +22,17 @@ pub(super) struct Preamble {
 }
 
 impl Preamble {
-    /// The line.
+    /// Formats the preamble as a line, including the newline.
     pub fn line(&self) -> String {
         format!("{MARK} {} {}\n", self.group, self.epoch)
     }
 
-    /// Reads a line without its end.
+    /// Parses a line without its newline.
     pub fn read(line: &[u8]) -> Option<Preamble> {
         let line = std::str::from_utf8(line).ok()?;
         let mut words = line.strip_suffix('\r').unwrap_or(line).split(' ');
         let (mark, group, epoch) = (words.next()?, words.next()?, words.next()?);
-        // Not `+5`, nor anything else that a number may be written as.
+        // Only plain digits are accepted, not forms such as `+5`.
         let digits = epoch.bytes().all(|b| b.is_ascii_digit());
         let whole = mark == MARK && is_name(group) && digits && words.next().is_none();
         whole.then_some(())?;
@@ -39,7 +40,7 @@ impl Preamble {
     }
 }
 
-/// The proxy's answer.
+/// Formats the proxy's response. `refused` is the reason for a refusal.
 pub(super) fn answer(refused: Option<&str>) -> String {
     match refused {
         None => format!("{MARK} ok\n"),
@@ -50,7 +51,7 @@ pub(super) fn answer(refused: Option<&str>) -> String {
     }
 }
 
-/// What an answer says, without its end; the error is why not.
+/// Parses the proxy's response without its newline. The error is the reason for the refusal.
 pub(super) fn understand(line: &str) -> Result<(), String> {
     match line.strip_prefix(MARK).map(str::trim) {
         Some("ok") => Ok(()),
@@ -59,7 +60,7 @@ pub(super) fn understand(line: &str) -> Result<(), String> {
     }
 }
 
-/// Whether a group may be called so.
+/// Returns whether `group` is a valid name in the protocol.
 pub(super) fn is_name(group: &str) -> bool {
     !group.is_empty() && group.len() <= 128 && group.bytes().all(|b| b.is_ascii_graphic())
 }

@@ -1,9 +1,9 @@
-//! `woodward guard proxy`: stands in front of what is shared and lets nobody through who comes with an older token than
-//! somebody before.
+//! `woodward guard proxy`: a TCP proxy in front of a shared resource. It refuses a client whose fencing token
+//! is older than one that it has already seen.
 //!
-//! There is one thread, and nothing else runs between looking at the newest epoch and handing bytes over. So when a newer
-//! epoch is written down, not one more byte of an older connection goes to the resource, and only then the newer connection
-//! is answered. What the resource had been handed before, it has.
+//! The proxy has one thread, and nothing runs between checking the newest epoch and writing data. Once a
+//! newer epoch has been saved, no further byte of an older connection reaches the resource, and only then is
+//! the newer connection accepted. Data that was forwarded before cannot be taken back.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -25,9 +25,9 @@ use tokio::time::timeout;
 use super::preamble::{MAX_LINE, Preamble, answer, is_name};
 use crate::report::{Code, Failure, say};
 
-/// For the preamble, and for the resource to accept a connection.
+/// The timeout for receiving the preamble, and for connecting to the resource.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Bytes that are passed on at once.
+/// The maximum number of bytes that are forwarded at once.
 const BUFFER_SIZE: usize = 64 << 10;
 
 /// Run a TCP proxy that refuses outdated fencing tokens
@@ -51,7 +51,7 @@ pub struct Args {
     state: Option<PathBuf>,
 }
 
-/// Serves until it is killed.
+/// Runs `guard proxy` until the process is killed.
 pub(crate) fn run(args: Args) -> Result<ExitCode, Failure> {
     let newest = Newest::open(args.group, args.state)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -72,7 +72,7 @@ async fn serve(listen: &str, to: String, newest: Newest) -> Result<ExitCode, Fai
     loop {
         match listener.accept().await {
             Ok((client, from)) => _ = tokio::spawn(connection(client, from, Arc::clone(&shared))),
-            // No descriptor is left: some connection will end.
+            // The process is out of file descriptors until a connection closes.
             Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
         }
     }
@@ -88,7 +88,7 @@ async fn connection(mut client: TcpStream, from: SocketAddr, shared: Shared) {
             keep_alive(&let_in.resource);
             let_in.pass(&mut client).await;
         }
-        // It has said nothing: somebody looked whether we are there.
+        // A client that sent nothing was probably checking whether the port is open.
         Ok(None) | Err(Refusal::Gone) => {}
         Err(Refusal::Words(why)) => {
             say(format_args!("refused {from}: {why}"));
@@ -98,7 +98,8 @@ async fn connection(mut client: TcpStream, from: SocketAddr, shared: Shared) {
     }
 }
 
-/// Says no, and waits until the other end has heard it: an end with bytes unread would take the words back.
+/// Sends the refusal and waits until the client closes. Closing with unread data would reset the connection
+/// and discard the response.
 async fn refuse(client: &mut TcpStream, why: &str) -> io::Result<()> {
     client.write_all(answer(Some(why)).as_bytes()).await?;
     client.shutdown().await?;
@@ -116,8 +117,9 @@ async fn refuse(client: &mut TcpStream, why: &str) -> io::Result<()> {
 enum Refusal {
     /// The client has gone away.
     Gone,
-    /// Client or resource keep us waiting.
+    /// The client or the resource did not respond in time.
     Late,
+    /// The connection is refused for this reason.
     Words(String),
 }
 
@@ -127,15 +129,17 @@ impl From<io::Error> for Refusal {
     }
 }
 
-/// A connection that may pass as long as there is no newer epoch.
+/// An accepted connection, which is forwarded as long as no newer epoch appears.
 struct LetIn {
     resource: TcpStream,
     epoch: u64,
     newest: watch::Receiver<u64>,
 }
 
-/// Reads the preamble, writes a newer epoch down, connects to the resource, and says yes. `None`: nothing was said at all. A disk
-/// that is slow to write is nobody's delay.
+/// Reads the preamble, saves a newer epoch, connects to the resource and sends `ok`. Returns `None` if the
+/// client sent nothing.
+///
+/// The time that saving the epoch takes does not count toward a timeout.
 async fn admitted(
     client: &mut TcpStream,
     to: &str,
@@ -148,7 +152,7 @@ async fn admitted(
         let resource = TcpStream::connect(to).await;
         let resource = resource.map_err(|e| Refusal::Words(format!("cannot reach {to}: {e}")))?;
         let mut let_in = LetIn { resource, epoch, newest: receiver };
-        // Meanwhile a newer one may have come.
+        // A newer epoch may have arrived while connecting.
         if let_in.is_over() {
             return Err(Refusal::Words(older(epoch, &group, *let_in.newest.borrow())));
         }
@@ -160,7 +164,8 @@ async fn admitted(
     timeout(TIMEOUT, connected).await.map_err(|_| Refusal::Late)?
 }
 
-/// The preamble, and what was sent behind it. `None`: nothing was said at all.
+/// Reads the preamble and returns it with the data that followed it. Returns `None` if the client sent
+/// nothing.
 async fn preamble(client: &mut TcpStream) -> Result<Option<(Preamble, Vec<u8>)>, Refusal> {
     let mut received = Vec::new();
     let end = loop {
@@ -190,7 +195,7 @@ impl LetIn {
         *self.newest.borrow() > self.epoch
     }
 
-    /// Passes everything on until both ends have closed, or a newer epoch is seen.
+    /// Forwards data until both sides have closed, or until a newer epoch appears.
     async fn pass(&mut self, client: &mut TcpStream) {
         let epoch = self.epoch;
         let mut seen = self.newest.clone();
@@ -206,7 +211,7 @@ impl LetIn {
             }
         };
         if cut {
-            // At once, and so that the other side does not take it for an orderly end.
+            // Reset both connections at once, so that neither peer mistakes this for a clean end of the data.
             for stream in [&*client, &self.resource] {
                 let _ = setsockopt(stream, sockopt::Linger, &libc::linger { l_onoff: 1, l_linger: 0 });
             }
@@ -232,7 +237,8 @@ async fn pump(
     }
 }
 
-/// Looks at the newest epoch right before each write; nothing comes in between.
+/// Writes `bytes`, checking the newest epoch immediately before each write. No other task can run between the
+/// check and the write.
 async fn hand_over(
     mut bytes: &[u8],
     to: &mut WriteHalf<'_>,
@@ -266,13 +272,14 @@ fn lock(newest: &Mutex<Newest>) -> MutexGuard<'_, Newest> {
     newest.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The newest epoch of each group.
+/// The newest fencing token of each group.
 #[derive(Debug)]
 struct Newest {
     only: Option<String>,
     groups: BTreeMap<String, watch::Sender<u64>>,
     file: Option<PathBuf>,
-    /// Held as long as this lives: two proxies on one file would each believe their own.
+    /// A lock that keeps a second proxy from using the same file, because each would trust only its own
+    /// tokens.
     _lock: Option<Flock<File>>,
 }
 
@@ -305,7 +312,8 @@ impl Newest {
         Ok(newest)
     }
 
-    /// Lets a token in. A newer one is written down before it is believed; then whoever came with an older one hears of it.
+    /// Admits a token unless it is outdated. A newer token is saved before it takes effect, and then
+    /// connections with older tokens are notified.
     fn admit(&mut self, group: &str, epoch: u64) -> Result<watch::Receiver<u64>, String> {
         if self.only.as_deref().is_some_and(|only| only != group) {
             return Err(format!("this proxy does not accept the group {group}"));

@@ -1,11 +1,13 @@
-//! The words of persons, as Pacemaker takes them. Each returns when Pacemaker has nothing left to do.
+//! Translates `woodward cluster` commands into calls of Pacemaker's tools. `move`, `drain` and `start` return
+//! when Pacemaker has no actions left.
 
 use super::tools::tool;
 
-/// A wish to move a group is forgotten after this time if it could not be met.
+/// The lifetime of a move constraint, after which Pacemaker drops it if the move could not be made.
 const LIFETIME: &str = "PT5M";
 
-/// Carries a word out. `get`: what belongs to it. `Err`: a clause, and a remedy.
+/// Runs the cluster command `verb`. `get` looks up its parameters by name. An error is a message and an
+/// optional hint.
 pub fn carry_out(verb: &str, get: &dyn Fn(&str) -> Option<String>) -> Result<(), (String, Option<String>)> {
     let plain = |why: String| (why, None);
     let text = |name: &str| get(name).unwrap_or_default();
@@ -20,7 +22,8 @@ pub fn carry_out(verb: &str, get: &dyn Fn(&str) -> Option<String>) -> Result<(),
             }
             tool("crm_resource", &words).map_err(plain)?;
             let moved = settled();
-            // It stays where it is now: `resource-stickiness`. A wish that is left would bind it there.
+            // `resource-stickiness` keeps the group where it is now. A leftover move constraint would pin it
+            // there.
             let cleared = tool("crm_resource", &["--clear", "--resource", &group]).map(drop).map_err(plain);
             moved.and(cleared)
         }

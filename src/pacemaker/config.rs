@@ -1,13 +1,14 @@
-//! What Pacemaker is told of a tree: its resource with time-outs above the tree's own, its addresses, its places.
+//! The Pacemaker configuration for a tree: its resource with timeouts above the tree's own, its addresses,
+//! and its constraints.
 //!
 //! | `[failover]` | Pacemaker |
 //! |---|---|
-//! | `nodes`, best first | a rule that bars all others, and a score for each that falls |
+//! | `nodes`, best first | a rule that bans all other nodes, and a decreasing score for each node |
 //! | `address` | `IPaddr2` in one group with the tree, started after it and stopped before it |
-//! | `failback` | stickiness above every score: it stays where it is until somebody moves it |
-//! | giving up | `migration-threshold=1`: the next node; `failure_timeout` as `failure-timeout` |
+//! | `failback` | stickiness above every score, so the tree stays until an operator moves it |
+//! | giving up | `migration-threshold=1` moves it on; `failure_timeout` becomes `failure-timeout` |
 //! | `with`, `apart` | colocation |
-//! | `fencing` | a stonith resource for each node that an agent covers; its options have to be filled in |
+//! | `fencing` | a stonith resource for each node that an agent covers, with options to fill in |
 //!
 //! Cluster properties belong to the site and are never set.
 
@@ -18,82 +19,83 @@ use super::AGENT;
 use crate::plan::failover::{Agent, Failover};
 use crate::plan::{Plan, outline};
 
-/// Above the sum of all scores: no tree goes back by itself, in the middle of the day.
+/// The resource stickiness. It exceeds the sum of all scores, so that no tree fails back automatically.
 const STICKINESS: &str = "1000";
-/// A start or stop without a limit of its own is given so long.
+/// The timeout for a start or stop that has no limit of its own.
 const UNLIMITED: Duration = Duration::from_secs(3600);
-/// What a start and a stop need beside the services.
+/// The time that a start or a stop needs in addition to that of the services.
 const MARGIN: Duration = Duration::from_secs(30);
 
-/// What failover relies on. The site configures it, because it affects every resource of the cluster.
+/// The note about what failover relies on. The site must configure this, because it affects every resource of
+/// the cluster.
 const REQUIREMENTS: &str = "cluster properties are left as they are: failover needs working fencing and a quorum policy other than ignore";
 
-/// Everything Pacemaker is told of one tree.
+/// The Pacemaker configuration for one tree.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Config {
-    /// The tree's name, which is that of its group of resources.
+    /// The name of the resource group, which is derived from the tree's name.
     pub group: String,
     /// Always empty: woodward does not set properties of the whole cluster.
     pub properties: Vec<(&'static str, &'static str)>,
-    /// One for each node that a fence agent of the tree covers.
+    /// A stonith resource for each node that one of the tree's fence agents covers.
     pub fences: Vec<Primitive>,
-    /// The tree and what goes with it, in start order.
+    /// The tree and its addresses, in start order.
     pub members: Vec<Primitive>,
-    /// Meta attributes of the group.
+    /// The meta attributes of the resource group.
     pub meta: Vec<(&'static str, String)>,
-    /// Where it runs.
+    /// The constraints on where the group runs.
     pub constraints: Vec<Constraint>,
-    /// What a person has to do or to know.
+    /// Notes for the operator, which are written as comments.
     pub notes: Vec<String>,
 }
 
-/// A resource.
+/// A Pacemaker resource.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Primitive {
-    /// Its name.
+    /// The resource ID.
     pub id: String,
-    /// `class:provider:type`, or `stonith:type`.
+    /// The resource agent, as `class:provider:type` or `stonith:type`.
     pub agent: String,
-    /// Its parameters.
+    /// The instance attributes.
     pub params: Vec<(String, String)>,
-    /// Its operations.
+    /// The operations, with their timeouts.
     pub operations: Vec<Operation>,
 }
 
-/// An operation of a resource; times in seconds.
+/// An operation of a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// `start`, `stop`, `monitor`.
+    /// `start`, `stop` or `monitor`.
     pub name: &'static str,
-    /// How often; 0: when it is due.
+    /// The interval in seconds, or 0 for an operation that does not recur.
     pub interval: u64,
-    /// How long it may take.
+    /// The timeout in seconds.
     pub timeout: u64,
 }
 
-/// Where a group runs.
+/// A constraint on where a group runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Constraint {
-    /// On this node rather than on one with a lower score.
+    /// Prefers this node to nodes with a lower score.
     Prefers {
-        /// Name of the node.
+        /// The name of the node.
         node: String,
-        /// How much.
+        /// The location score.
         score: usize,
     },
-    /// On none but these.
+    /// Bans the group from all nodes except these.
     Only(Vec<String>),
-    /// On the node of another group, or never there.
+    /// Keeps the group on the same node as another group, or away from it.
     Beside {
         /// The other group.
         other: String,
-        /// Never there.
+        /// Whether the two groups must be on different nodes.
         apart: bool,
     },
 }
 
 impl Config {
-    /// Of a tree whose file lies at `file` on the nodes.
+    /// Builds the configuration for a tree whose file is at `file` on every node.
     pub fn of(plan: &Plan, file: &Path, vars: &[(String, String)]) -> Config {
         let group = name(&plan.tree.id);
         let failover = plan.pacemaker.as_ref().or(plan.failover.as_ref());
@@ -114,7 +116,7 @@ impl Config {
             id: format!("{group}-tree"),
             agent: AGENT.to_owned(),
             params,
-            // It watches for a while itself.
+            // The agent's `monitor` action itself watches the tree for a while, so the interval can be short.
             operations: operations(start, stop, 1),
         };
         let mut config = Config {
@@ -212,8 +214,8 @@ fn operations(start: u64, stop: u64, every: u64) -> Vec<Operation> {
     ]
 }
 
-/// How long starting and stopping the tree may take, in whole seconds: above what the tree allows itself, for a stop that
-/// is cut off has its node fenced.
+/// Returns the start and stop timeouts in whole seconds. They exceed the tree's own limits, because Pacemaker
+/// fences a node on which a stop times out.
 pub fn times(plan: &Plan, notes: &mut Vec<String>) -> (u64, u64) {
     let id = &plan.tree.id;
     let mut whole = |time: Option<Duration>, what: &str| {
@@ -228,7 +230,7 @@ pub fn times(plan: &Plan, notes: &mut Vec<String>) -> (u64, u64) {
     (whole(start, "start"), whole(outline::longest_stop(plan), "stop"))
 }
 
-/// As Pacemaker takes it for the id of a resource: an XML name.
+/// Converts `id` into a valid Pacemaker resource ID, which must be an XML name.
 pub fn name(id: &str) -> String {
     let fits = |c: char| c.is_ascii_alphanumeric() || "_.-".contains(c);
     let name: String = id.chars().map(|c| if fits(c) { c } else { '-' }).collect();

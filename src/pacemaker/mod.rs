@@ -1,12 +1,13 @@
-//! Trees under Pacemaker: the `[failover]` table of a tree, carried out by a cluster that a site has already.
+//! Runs trees under Pacemaker: an existing Pacemaker cluster carries out a tree's `[failover]` table.
 //!
 //! ```text
 //! plan ─ config: resources, constraints ─ write: crm, pcs, cib      woodward pacemaker generate
-//! crm_mon ─ status ─► the sheet that woodward's own cluster gives   woodward cluster status, why, what-if
-//! a person's word ─ commands ─► crm_resource, crm_attribute, ...    woodward cluster move, drain, maintenance
+//! crm_mon ─ status ─► the same cluster status as with etcd          woodward cluster status, why, what-if
+//! operator's request ─ commands ─► crm_resource, crm_attribute      woodward cluster move, drain, maintenance
 //! ```
 //!
-//! The tree is one resource. Order inside it is woodward's; where it runs, and who is fenced, is Pacemaker's.
+//! A tree is one Pacemaker resource. woodward controls the order inside the tree. Pacemaker decides where the
+//! tree runs and which nodes are fenced.
 
 pub mod commands;
 pub mod config;
@@ -14,5 +15,5 @@ pub mod status;
 pub mod tools;
 pub mod write;
 
-/// The resource agent.
+/// The name of woodward's OCF resource agent.
 pub const AGENT: &str = "ocf:woodward:tree";

@@ -1,7 +1,8 @@
-//! What Pacemaker knows, as the sheet that woodward's own cluster gives: `crm_mon` and `crm_simulate` read.
+//! Converts the output of `crm_mon` and `crm_simulate` into the same cluster status that an etcd-based
+//! cluster provides.
 //!
-//! A *group* is a resource of the agent `ocf:woodward:tree`, with the group of resources it is in. It is up when all of
-//! those are.
+//! A *group* is a resource of the agent `ocf:woodward:tree`, together with the resource group that contains
+//! it. The group is up when all those resources are started.
 
 use std::collections::BTreeMap;
 
@@ -12,14 +13,15 @@ use super::tools::{self, tool};
 use crate::control::cluster::sheet::{Avoided, Candidate, Foretold, Node, Part, Seen, Sheet, Term, Word};
 use crate::os::clock;
 
-/// The cluster of this host; `None`: there is no Pacemaker, or it does not answer.
+/// Returns the status of this host's Pacemaker cluster, or `None` if Pacemaker is missing or does not
+/// respond.
 pub fn look() -> Option<Sheet> {
     let text = tool("crm_mon", &["--output-as=xml", "--show-node-attributes"]).ok()?;
     let here = tool("crm_node", &["--name"]).unwrap_or_default();
     read(&text, here.trim(), clock::wall(), &|tree| tools::token(tree).unwrap_or(0))
 }
 
-/// The sheet of what `crm_mon` printed. `tokens`: of each tree.
+/// Parses the output of `crm_mon`. `tokens` returns the fencing token of a tree.
 pub fn read(text: &str, here: &str, now: u64, tokens: &dyn Fn(&str) -> u64) -> Option<Sheet> {
     let document = Document::parse(text).ok()?;
     let root = document.root_element();
@@ -50,7 +52,7 @@ pub fn read(text: &str, here: &str, now: u64, tokens: &dyn Fn(&str) -> u64) -> O
     })
 }
 
-/// What would become of the groups of these nodes, by Pacemaker's own scheduler.
+/// Predicts what would happen to the groups of the `dead` nodes, using Pacemaker's own scheduler.
 pub fn foresee(sheet: &Sheet, dead: &[String]) -> Result<Vec<Foretold>, String> {
     let mut words = vec!["--live-check", "--simulate", "--output-as=xml"];
     dead.iter().for_each(|node| words.extend(["--node-fail", node.as_str()]));
@@ -58,7 +60,7 @@ pub fn foresee(sheet: &Sheet, dead: &[String]) -> Result<Vec<Foretold>, String> 
     foretold(&text, sheet, dead).ok_or_else(|| "cannot parse the output of crm_simulate".to_owned())
 }
 
-/// The same of what it printed.
+/// Parses the output of `crm_simulate` into a prediction for each group of the `dead` nodes.
 pub fn foretold(text: &str, sheet: &Sheet, dead: &[String]) -> Option<Vec<Foretold>> {
     let document = Document::parse(text).ok()?;
     let after = document.descendants().find(|element| element.has_tag_name("revised_cluster_status"))?;
@@ -86,7 +88,7 @@ pub fn foretold(text: &str, sheet: &Sheet, dead: &[String]) -> Option<Vec<Foreto
     Some(told.collect())
 }
 
-/// A tree among the resources.
+/// A woodward tree among Pacemaker's resources.
 struct Tree {
     group: String,
     resource: String,
@@ -150,7 +152,7 @@ fn one_node(node: Element<'_, '_>) -> Node {
     }
 }
 
-/// Attributes of nodes: (node, name) and value.
+/// Returns the node attributes, keyed by node and attribute name.
 fn attributes(root: Element<'_, '_>) -> BTreeMap<(String, String), String> {
     let all = root.descendants().filter(|element| element.has_tag_name("node_attributes"));
     let nodes = all.flat_map(|all| all.children()).filter(|element| element.has_tag_name("node"));
@@ -214,21 +216,22 @@ fn one_group(
     }
 }
 
-/// The last start of a resource on a node: how long ago, and what it took, milliseconds.
+/// Returns how long ago a resource was last started on a node and how long that start took, both in
+/// milliseconds.
 fn start(root: Element<'_, '_>, node: &str, resource: &str) -> Option<(u64, u64)> {
     let history = root.descendants().find(|element| element.has_tag_name("node_history"))?;
     let node = history.children().find(|element| element.attribute("name") == Some(node))?;
     let resource = node.children().find(|element| element.attribute("id") == Some(resource))?;
     let start = resource.children().rfind(|operation| operation.attribute("task") == Some("start"))?;
     let took = start.attribute("exec-time")?.trim_end_matches("ms").parse().ok()?;
-    // Both by the clock and in the words of the same program.
+    // Both timestamps come from the same `crm_mon` output, so they have the same clock and format.
     let seconds = |text: &str| day_seconds(text);
     let now = root.descendants().find(|element| element.has_tag_name("last_update"))?.attribute("time")?;
     let ago = seconds(now)?.checked_sub(seconds(start.attribute("last-rc-change")?)?)?;
     Some((ago * 1000, took))
 }
 
-/// `Tue Dec 22 23:37:32 2026` in seconds since 1970, as if it were UTC.
+/// Parses a timestamp like `Tue Dec 22 23:37:32 2026` into seconds since 1970, treating it as UTC.
 fn day_seconds(text: &str) -> Option<u64> {
     const MONTHS: [&str; 12] =
         ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];

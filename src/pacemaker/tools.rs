@@ -1,12 +1,12 @@
-//! Pacemaker's own programs: asked, and told.
+//! Runs Pacemaker's command-line tools.
 #![allow(
     clippy::disallowed_methods,
-    reason = "a verb in the foreground waits for them; they are no services"
+    reason = "a foreground command waits for these tools; they are not services"
 )]
 
 use std::process::{Command, Stdio};
 
-/// What one of them answers; the error is a clause with its name.
+/// Runs a tool and returns its standard output. The error names the tool and quotes its last line of output.
 pub fn tool(program: &str, words: &[&str]) -> Result<String, String> {
     let told = Command::new(program).args(words).stdin(Stdio::null()).output();
     let told = told.map_err(|error| format!("{program}: {error}"))?;
@@ -26,8 +26,9 @@ pub fn tool(program: &str, words: &[&str]) -> Result<String, String> {
     }
 }
 
-/// The number in the register that every start of a tree has raised: its fencing token; 0 before the first. A register that
-/// does not answer is an error, for from 0 on the number would fall.
+/// Returns a tree's fencing token: a cluster property that each start increases, or 0 before the first start.
+///
+/// A failed query is an error, because starting again from 0 would make the token decrease.
 pub fn token(tree: &str) -> Result<u64, String> {
     let name = token_name(tree);
     let asked = ["--type", "crm_config", "--name", &name, "--query", "--quiet", "--default", "0"];
@@ -35,7 +36,7 @@ pub fn token(tree: &str) -> Result<u64, String> {
     known.trim().parse().map_err(|_| format!("{name} is not a number: {:?}", known.trim()))
 }
 
-/// Raises it.
+/// Stores a tree's new fencing token.
 pub fn set_token(tree: &str, token: u64) -> Result<(), String> {
     let name = token_name(tree);
     let token = token.to_string();
@@ -46,7 +47,7 @@ fn token_name(tree: &str) -> String {
     format!("woodward-token-{}", super::config::name(tree))
 }
 
-/// The attribute of a node in which a tree leaves its last words there.
+/// Returns the name of the node attribute that records why a tree gave up on that node.
 pub fn last_words(tree: &str) -> String {
     format!("woodward-gave-up-{}", super::config::name(tree))
 }

@@ -1,5 +1,5 @@
-//! The configuration in the three languages people write it in. Each is made anew in whole, so that two versions can be
-//! compared line by line.
+//! Writes the configuration in three formats: crmsh, a `pcs` script, and CIB XML. The output is always
+//! complete, so that two versions can be compared line by line.
 
 use std::borrow::Cow;
 use std::fmt::Write;
@@ -7,7 +7,7 @@ use std::fmt::Write;
 use super::AGENT;
 use super::config::{Config, Constraint, Operation, Primitive};
 
-/// For `crm configure load update FILE`.
+/// Returns input for `crm configure load update FILE`.
 pub fn crm(trees: &[Config]) -> String {
     let mut out = notes(trees, "crm configure load update FILE");
     let pair = |(name, value): &(String, String)| format!(" {name}={}", quoted(value));
@@ -44,8 +44,8 @@ pub fn crm(trees: &[Config]) -> String {
     out
 }
 
-/// A copy of the configuration is changed, and what is new in it handed over in one step: nothing starts before it is known where
-/// it may.
+/// The start of the `pcs` script. The script edits a copy of the configuration and pushes the changes in one
+/// step, so that no resource starts before its constraints exist.
 const PCS: &str = r#"set -e
 before=$(mktemp) after=$(mktemp)
 trap 'rm -f "$before" "$after"' EXIT
@@ -62,7 +62,7 @@ resource() { # GROUP ID AGENT OPTIONS
 }
 "#;
 
-/// A shell script of `pcs` commands, which may be run again.
+/// Returns an idempotent shell script of `pcs` commands.
 pub fn pcs(trees: &[Config]) -> String {
     let mut out = format!("#!/bin/sh\n{}{PCS}\n", notes(trees, "sh FILE"));
     let word = |text: &str| shlex::try_quote(text).map(Cow::into_owned).unwrap_or_default();
@@ -81,7 +81,7 @@ pub fn pcs(trees: &[Config]) -> String {
         let group = &tree.group;
         for member in &tree.members {
             let (id, agent) = (&member.id, &member.agent);
-            // An update leaves alone what it does not name.
+            // An update keeps the parameters that it does not name, so `vars` has to be cleared explicitly.
             if member.agent == AGENT && !member.params.iter().any(|(name, _)| name == "vars") {
                 let _ = writeln!(out, "has {id}-instance_attributes-vars && new resource update {id} vars=");
             }
@@ -118,7 +118,7 @@ pub fn pcs(trees: &[Config]) -> String {
     out
 }
 
-/// For `crm_verify --xml-file`, and for `cibadmin`, which puts it to what is there.
+/// Returns XML for `crm_verify --xml-file`, and for `cibadmin` to merge into the existing configuration.
 pub fn cib(trees: &[Config]) -> String {
     let mut out = String::from("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n");
     // Two hyphens would end the comment.
@@ -230,7 +230,7 @@ fn notes(trees: &[Config], use_by: &str) -> String {
     out
 }
 
-/// One for each node, whichever trees name it.
+/// Returns one stonith resource per node, even if several trees name the node.
 fn fences(trees: &[Config]) -> Vec<&Primitive> {
     let mut all: Vec<&Primitive> = Vec::new();
     for fence in trees.iter().flat_map(|tree| &tree.fences) {
@@ -241,7 +241,11 @@ fn fences(trees: &[Config]) -> Vec<&Primitive> {
     all
 }
 
-/// Behind all groups, which may name each other. Two that do are told of once: Pacemaker takes no circles.
+/// Returns the constraints of all trees. They are written after all groups, because they may refer to any
+/// group.
+///
+/// If two groups name each other, only the first colocation is returned, because Pacemaker does not accept
+/// cycles.
 fn constraints(trees: &[Config]) -> impl Iterator<Item = (&String, &Constraint)> {
     let all = trees.iter().enumerate().flat_map(|(n, tree)| tree.constraints.iter().map(move |one| (n, one)));
     let told = move |n: usize, constraint: &Constraint| {
@@ -253,7 +257,7 @@ fn constraints(trees: &[Config]) -> impl Iterator<Item = (&String, &Constraint)>
         .map(|(n, constraint)| (&trees[n].group, constraint))
 }
 
-/// True for every node but these.
+/// Returns a rule expression that is true for every node except `nodes`.
 fn barred(nodes: &[String]) -> String {
     let all: Vec<String> = nodes.iter().map(|node| format!("#uname ne {node}")).collect();
     all.join(" and ")
@@ -263,7 +267,7 @@ fn beside(apart: bool) -> (&'static str, &'static str) {
     if apart { ("apart", "-inf") } else { ("with", "inf") }
 }
 
-/// A value for crmsh, which splits as a shell does.
+/// Quotes a value for crmsh, which splits its input like a shell.
 fn quoted(value: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "_-./:,+@%".contains(c);
     if !value.is_empty() && value.chars().all(plain) {
@@ -272,7 +276,7 @@ fn quoted(value: &str) -> String {
     format!("\"{}\"", value.replace('\\', "\\\\").replace('"', "\\\""))
 }
 
-/// A value within quotes in XML.
+/// Escapes a value for a quoted XML attribute.
 fn escaped(value: &str) -> String {
     let mut out = String::with_capacity(value.len());
     for c in value.chars() {

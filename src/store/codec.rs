@@ -1,7 +1,9 @@
-//! Keys and values as a store writes them: `/woodward/CLUSTER/node/h1/beat`, and JSON.
+//! The encoding of the cluster state in the store: keys like `/woodward/CLUSTER/node/h1/beat`, and JSON
+//! values.
 //!
-//! Whoever reads tolerates what a newer woodward adds. What cannot be read at all has an error in words, for the caller to
-//! tell, and is no reason to fail: anybody who may write to the store may write nonsense.
+//! Decoding ignores fields that a newer woodward adds. A value that cannot be decoded yields an error for the
+//! caller to report. It is never fatal, because any client with write access can put invalid data into the
+//! store.
 
 use std::time::Duration;
 
@@ -12,46 +14,47 @@ use woodward_engine::cluster::register::{
 };
 use woodward_engine::cluster::{Epoch, Key, Name, Term, Timing, Value};
 
-/// Where the keys of one cluster begin: several share a store without seeing each other.
+/// The common prefix of one cluster's keys. It lets several clusters share a store without seeing each other.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Prefix(String);
 
-/// Its name in version 0.1.
+/// The name of [`MalformedValue`] in version 0.1.
 #[doc(hidden)]
 pub use MalformedValue as Nonsense;
 
-/// Why something that stands in the store is not understood.
+/// The error for a key or value in the store that cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot read {key} in etcd: {why}")]
 pub struct MalformedValue {
-    /// Its key, as it stands there.
+    /// The key, escaped and shortened for display.
     pub key: String,
-    /// What is wrong.
+    /// What is wrong with the key or its value.
     pub why: String,
 }
 
 impl Prefix {
-    /// The keys of the cluster of this name.
+    /// Returns the prefix for the cluster with this name.
     pub fn of(cluster: &str) -> Prefix {
         Prefix(format!("/woodward/{cluster}/"))
     }
 
-    /// First of all its keys.
+    /// Returns the prefix itself, which is the start of the cluster's key range.
     pub fn first(&self) -> &str {
         &self.0
     }
 
-    /// The first key behind all of them.
+    /// Returns the exclusive end of the cluster's key range.
     pub fn behind(&self) -> String {
         format!("{}0", &self.0[..self.0.len() - 1])
     }
 
-    /// The key that says from where revisions are counted. It is the store's own and no entry of the register.
+    /// Returns the key that holds the revision offset. It belongs to the store and is not part of the cluster
+    /// state.
     pub fn base(&self) -> String {
         format!("{}base", self.0)
     }
 
-    /// A key with its prefix. Names of nodes and groups have no slash.
+    /// Encodes a key, including the prefix. Names of nodes and groups contain no slash.
     pub fn key(&self, key: &Key) -> String {
         let prefix = &self.0;
         match key {
@@ -68,7 +71,7 @@ impl Prefix {
         }
     }
 
-    /// What key that is; `None`: none of ours.
+    /// Decodes a key. Returns `None` if it is not a known key of this cluster.
     pub fn read_key(&self, key: &str) -> Option<Key> {
         let words: Vec<&str> = key.strip_prefix(&self.0)?.split('/').collect();
         if words.iter().any(|word| word.is_empty()) {
@@ -89,7 +92,7 @@ impl Prefix {
         })
     }
 
-    /// Key and value as they stand in the store.
+    /// Decodes a key and its value as they are stored.
     pub fn read(&self, key: &[u8], value: &[u8]) -> Result<(Key, Value), MalformedValue> {
         let text = String::from_utf8_lossy(key);
         let malformed = |why: String| MalformedValue { key: shortened(&text), why };
@@ -99,7 +102,7 @@ impl Prefix {
     }
 }
 
-/// A value as it is written.
+/// Encodes a value as JSON.
 pub fn value(value: &Value) -> String {
     let written = match value {
         Value::Epoch(member) => serde_json::to_string(&MemberWords::from(member)),
@@ -119,11 +122,11 @@ pub fn value(value: &Value) -> String {
             serde_json::to_string(&OffWords { term: term.0, order: order.into() })
         }
     };
-    // Plain numbers, texts and lists of them: nothing of it can fail to be written.
+    // Serializing numbers, strings and lists of them cannot fail.
     written.unwrap_or_default()
 }
 
-/// What stands under `key`.
+/// Decodes the value that is stored under `key`.
 fn read_value(key: &Key, value: &[u8]) -> Result<Value, String> {
     fn words<T: DeserializeOwned>(value: &[u8]) -> Result<T, String> {
         serde_json::from_slice(value).map_err(|error| error.to_string())
@@ -155,7 +158,7 @@ fn read_value(key: &Key, value: &[u8]) -> Result<Value, String> {
     })
 }
 
-/// At most so much of what a stranger wrote is shown.
+/// Escapes text from an untrusted writer and limits its length, for display.
 fn shortened(text: &str) -> String {
     text.chars().take(200).flat_map(char::escape_debug).collect()
 }
@@ -165,7 +168,7 @@ struct MemberWords {
     term: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     fenced: Option<String>,
-    /// Milliseconds, each.
+    /// `beat`, `hold` and `wait` are in milliseconds.
     beat: u64,
     hold: u64,
     wait: u64,
@@ -274,12 +277,13 @@ struct WishWords {
     order: OrderWords,
 }
 
-/// Who knows no pause reads a plain maintenance: nothing is done by itself there either.
+/// Maintenance mode or a pause. A release that does not know `pause` reads it as maintenance mode, which also
+/// suspends automatic actions.
 #[derive(Serialize, Deserialize)]
 struct MaintenanceWords {
     #[serde(flatten)]
     order: OrderWords,
-    /// Milliseconds.
+    /// The length of the pause in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pause: Option<u64>,
 }
@@ -490,7 +494,7 @@ mod tests {
         Order { by: "anna".to_owned(), text: Some("disk \"7\" \n fails".to_owned()) }
     }
 
-    /// One of each kind, and each [`Why`].
+    /// Returns one entry of each kind, and one for each [`Why`].
     fn everything() -> Vec<(Key, Value)> {
         let (h1, db): (Name, Name) = ("h1".into(), "db".into());
         let member = Member {

@@ -1,7 +1,7 @@
-//! HTTP/1.1 for those who ask others: one question after the other on a connection, plain or TLS.
+//! A minimal HTTP/1.1 client: one request at a time on a connection, plain or over TLS.
 //!
-//! No pool, no redirects, no proxy, no retry: whoever asks knows best whether it may ask twice. A question that was
-//! certainly not sent is told apart from one that nobody knows about.
+//! It has no pool, redirects, proxy support or retries, because only the caller knows whether a request may
+//! be repeated. It distinguishes a request that was certainly not sent from one whose outcome is unknown.
 
 use std::fmt;
 use std::io;
@@ -18,19 +18,19 @@ use tokio::task::JoinHandle;
 
 use super::tls::Tls;
 
-/// No answer that makes sense is longer, in bytes; one that is, is cut off.
+/// The maximum size of a response body in bytes. No valid response is larger.
 const MAX_BODY: usize = 64 << 20;
 
-/// Where a server is: `http://host:port/path` taken apart.
+/// A parsed URL of the form `http://host:port/path`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
-    /// By TLS.
+    /// Whether the scheme is https.
     pub secure: bool,
-    /// Name or number of the host; an IPv6 number without its brackets.
+    /// The host name or IP address. An IPv6 address has no brackets.
     pub host: String,
-    /// Port.
+    /// The TCP port.
     pub port: u16,
-    /// Path with query; `/` if there is none.
+    /// The path including the query, or `/` if there is none.
     pub path: String,
 }
 
@@ -40,8 +40,8 @@ impl Place {
         !self.secure && !is_loopback(&self.host)
     }
 
-    /// Reads `http://host[:port][/path]`, `https://...`; without a scheme it is plain. What is missing of the port is
-    /// `port`, or, if that is `None`, the scheme's. Else what is wrong with it.
+    /// Parses `http://host[:port][/path]` or `https://...`. A missing scheme means http. A missing port
+    /// defaults to `port`, or to the scheme's port if that is `None`.
     pub fn read(text: &str, port: Option<u16>) -> Result<Place, String> {
         let (secure, rest) = match text.split_once("://") {
             Some(("http", rest)) => (false, rest),
@@ -91,7 +91,7 @@ impl Place {
 }
 
 impl fmt::Display for Place {
-    /// Without its path, which may hold a secret.
+    /// Omits the path, which may contain a secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let scheme = if self.secure { "https" } else { "http" };
         match self.host.contains(':') {
@@ -101,16 +101,16 @@ impl fmt::Display for Place {
     }
 }
 
-/// Why a question got no answer.
+/// The error for a request that got no response.
 #[derive(Debug)]
 pub struct Miss {
-    /// It may have reached the other side. `false`: certainly not.
+    /// Whether the request may have reached the server. If false, it certainly did not.
     pub sent: bool,
-    /// What happened.
+    /// A description of the failure.
     pub why: String,
 }
 
-/// A connection. It is closed when it is dropped, whatever was being asked.
+/// An HTTP connection. Dropping it closes the connection, even during a request.
 #[derive(Debug)]
 pub struct Connection {
     sender: SendRequest<Full<Bytes>>,
@@ -127,7 +127,7 @@ trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 impl Connection {
-    /// Connects. `tls` is needed for a place that is `secure`.
+    /// Connects to `address`. `tls` is required if `place` uses https.
     pub async fn to(place: &Place, address: SocketAddr, tls: Option<&Tls>) -> io::Result<Connection> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
@@ -138,23 +138,23 @@ impl Connection {
         };
         let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
         let driver = tokio::spawn(async move {
-            // Whoever asks is told of every error.
+            // Errors also reach the caller through the request.
             let _ = connection.await;
         });
         Ok(Connection { sender, driver })
     }
 
-    /// Whether another question may be sent, as far as is known.
+    /// Returns whether the connection appears to be ready for another request.
     pub fn is_ready(&self) -> bool {
         self.sender.is_ready()
     }
 
-    /// Waits until another question may be sent; `false`: none ever will.
+    /// Waits until another request can be sent. Returns false if the connection has closed.
     pub async fn ready(&mut self) -> bool {
         self.sender.ready().await.is_ok()
     }
 
-    /// Sends a question in JSON; returns with the head of the answer.
+    /// Sends a POST request with a JSON body, and returns when the response head has arrived.
     pub async fn post(
         &mut self,
         place: &Place,
@@ -181,13 +181,13 @@ impl Connection {
     }
 }
 
-/// All of an answer.
+/// Reads a whole response body.
 pub async fn whole(body: Incoming) -> Result<Bytes, String> {
     let body = Limited::new(body, MAX_BODY).collect().await.map_err(|error| error.to_string())?;
     Ok(body.to_bytes())
 }
 
-/// An error with its causes.
+/// Formats an error with its chain of causes.
 fn spelled_out(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

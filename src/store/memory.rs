@@ -1,5 +1,5 @@
-//! A register in memory: every handle that is cloned from one sees the same, with the revisions that etcd would give. For
-//! tests, and for embedders whose nodes are threads of one program.
+//! An in-memory store with the same revisions that etcd would assign. All handles derived from one store see
+//! the same data. It is for tests, and for embedding programs whose nodes are threads of one process.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -10,24 +10,25 @@ use woodward_engine::cluster::{Answer, Condition, Key, Transaction, Value, Write
 
 use super::{Later, Seat, Snapshot, Store, StoreError, Watched};
 
-/// A handle on a register in memory. A clone is cut off with it; [`Memory::another`] is not.
+/// A handle to an in-memory store. [`Memory::cut_off`] affects a handle and its clones, but not a handle from
+/// [`Memory::another`].
 #[derive(Clone, Debug)]
 pub struct Memory {
     shared: Arc<Mutex<Shared>>,
-    /// Which handle, for who is cut off.
+    /// The ID of this handle, by which it can be cut off.
     handle: u64,
 }
 
 #[derive(Debug)]
 struct Shared {
     revision: u64,
-    /// Changes before this revision are forgotten.
+    /// Changes before this revision have been discarded.
     compacted: u64,
     entries: BTreeMap<Key, (u64, Value)>,
-    /// Each revision's changes.
+    /// The changes of each revision.
     history: BTreeMap<u64, Vec<(Key, Option<Value>)>>,
     watches: Vec<Watch>,
-    /// Handles that are cut off.
+    /// The IDs of the handles that are cut off.
     away: Vec<u64>,
     handles: u64,
 }
@@ -35,7 +36,7 @@ struct Shared {
 #[derive(Debug)]
 struct Watch {
     handle: u64,
-    /// The last revision it was told.
+    /// The last revision that was sent to this watch.
     told: u64,
     news: UnboundedSender<Watched>,
 }
@@ -47,7 +48,7 @@ impl Default for Memory {
 }
 
 impl Memory {
-    /// An empty register, at revision 1 as an empty etcd is.
+    /// Creates an empty store at revision 1, like a new etcd.
     pub fn new() -> Memory {
         let shared = Shared {
             revision: 1,
@@ -61,15 +62,15 @@ impl Memory {
         Memory { shared: Arc::new(Mutex::new(shared)), handle: 0 }
     }
 
-    /// Another handle on the same register, that is cut off apart from this one.
+    /// Returns another handle to the same store, which can be cut off independently of this one.
     pub fn another(&self) -> Memory {
         let mut shared = self.lock();
         shared.handles += 1;
         Memory { shared: self.shared.clone(), handle: shared.handles - 1 }
     }
 
-    /// Cuts this handle off, or ends that: transactions are unknown and not done, reads fail, watches stay silent and go
-    /// on where they were.
+    /// Cuts this handle off from the store, or reconnects it. While it is cut off, transactions are not
+    /// applied and return `Unknown`, reads fail, and watches pause.
     pub fn cut_off(&self, away: bool) {
         let mut shared = self.lock();
         shared.away.retain(|handle| *handle != self.handle);
@@ -79,7 +80,7 @@ impl Memory {
         shared.tell();
     }
 
-    /// Forgets what was changed before `revision`, as etcd does when it is compacted.
+    /// Discards the changes before `revision`, like a compaction in etcd.
     pub fn compact(&self, revision: u64) {
         let mut shared = self.lock();
         shared.compacted = shared.compacted.max(revision.min(shared.revision));
@@ -122,7 +123,7 @@ impl Shared {
         Answer::Done(self.revision)
     }
 
-    /// Tells each watch that can hear it what it does not know yet.
+    /// Sends the pending changes to each watch that is not cut off.
     fn tell(&mut self) {
         let Shared { watches, history, away, compacted, .. } = self;
         watches.retain_mut(|watch| {
@@ -195,7 +196,7 @@ mod tests {
         Transaction { conditions, writes: vec![beat(n)] }
     }
 
-    /// All that a watch has told so far.
+    /// Returns everything that a watch has delivered so far.
     fn told(watch: &mut UnboundedReceiver<Watched>) -> Vec<Watched> {
         std::iter::from_fn(|| watch.try_recv().ok()).collect()
     }
@@ -218,7 +219,7 @@ mod tests {
         assert_eq!(store.read().await, Ok(Snapshot { revision: 3, entries }));
         let gone = Transaction { conditions: Vec::new(), writes: vec![Write::Delete(key)] };
         assert_eq!(store.commit(gone.clone(), false).await, Answer::Done(4));
-        // What changes nothing makes no revision.
+        // A transaction that changes nothing creates no revision.
         assert_eq!(store.commit(gone, false).await, Answer::Done(4));
         assert_eq!(store.read().await, Ok(Snapshot { revision: 4, entries: Vec::new() }));
     }

@@ -1,15 +1,15 @@
-//! Where a cluster's register is kept: transactions and watches, and nothing else of what a store may offer. No lease, no
-//! lock, no election of the store takes part in who runs what.
+//! The storage for the cluster state. It needs only transactions and watches. The store's own leases, locks
+//! and elections play no part in deciding where a group runs.
 //!
-//! | rule | room |
+//! | module | purpose |
 //! |---|---|
-//! | etcd | [`etcd`] |
-//! | keys and values as a store writes them | [`codec`] |
-//! | in this process, for tests and embedders | [`memory`] |
-//! | certificates and passwords that change while it is at work | `renewed` |
+//! | [`etcd`] | the store in etcd |
+//! | [`codec`] | the encoding of keys and values |
+//! | [`memory`] | an in-process store for tests and embedding programs |
+//! | `renewed` | certificates and passwords that are rotated at run time |
 
 pub mod codec;
-/// Its name in version 0.1.
+/// The name of [`codec`] in version 0.1.
 #[doc(hidden)]
 pub use codec as words;
 pub mod etcd;
@@ -26,29 +26,37 @@ use woodward_engine::cluster::{Answer, Key, Transaction, Value};
 
 pub use memory::Memory;
 
-/// A future that a store hands out.
+/// The boxed future that the methods of a [`Store`] return.
 pub type Later<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// A linearizable store with revisions. Cheap to share; every call returns at once and may be dropped.
+/// A linearizable key-value store with revisions. It is cheap to share. No method blocks, and the returned
+/// futures may be dropped.
 ///
-/// A transaction writes each key once at most, and has up to 128 conditions and 128 writes: that is what etcd takes unless
-/// it is told otherwise (`--max-txn-ops`). One that changes nothing makes no revision.
+/// A transaction writes each key at most once, and has at most 128 conditions and 128 writes, which is etcd's
+/// default limit (`--max-txn-ops`). A transaction that changes nothing creates no revision.
 pub trait Store: Send + Sync {
-    /// Carries out a transaction. A *beat* is hedged: it may go through several members at once, each on connections that
-    /// are used for nothing else, and is [`Answer::Unknown`] after two beats; anything else goes through one member, is
-    /// never sent twice, and is `Unknown` when it was sent and no answer came.
+    /// Commits a transaction.
+    ///
+    /// * A heartbeat (`beat`) is hedged: it may be sent to several members at once, on dedicated connections.
+    ///   The result is [`Answer::Unknown`] after two heartbeat intervals.
+    /// * Any other transaction goes to one member and is never sent twice. The result is `Unknown` if it was
+    ///   sent and no response came.
     fn commit(&self, transaction: Transaction, beat: bool) -> Later<Answer>;
 
-    /// Everything in the register.
+    /// Reads the whole cluster state.
     fn read(&self) -> Later<Result<Snapshot, StoreError>>;
 
-    /// All changes after `revision`, in order, each revision whole. Goes on through another member by itself when one
-    /// fails. Ends with [`Watched::Lost`] when something was missed. Dropping the receiver ends it.
+    /// Watches for changes after the revision `after`. They arrive in order, one complete revision at a time.
+    ///
+    /// If a member fails, the watch continues on another. It ends with [`Watched::Lost`] if changes were
+    /// missed. Dropping the receiver stops it.
     fn watch(&self, after: u64) -> UnboundedReceiver<Watched>;
 
-    /// Makes the store count on from beyond this revision, although it is older: it was restored, or is another one than before,
-    /// and a person has said that it counts. From then on all its revisions are as much greater, for everybody who reads it anew,
-    /// and whoever has not is refused. A store that knows no way says that nobody knows.
+    /// Makes the store's revisions continue above `beyond`, after an operator has confirmed that the store
+    /// was restored or replaced.
+    ///
+    /// From then on, every client that rereads the state sees all revisions raised by the same offset, and
+    /// transactions of other clients are refused. A store that cannot do this returns [`Answer::Unknown`].
     fn raise(&self, beyond: u64) -> Later<Answer> {
         let _ = beyond;
         Box::pin(std::future::ready(Answer::Unknown))
@@ -74,66 +82,72 @@ pub trait Store: Send + Sync {
         let _ = beat;
     }
 
-    /// What is known of each member of the store, without asking anybody: for people, and for whoever wants the leader
-    /// elsewhere.
+    /// Returns the last known state of each member without sending a request. It is used for display, and to
+    /// decide whether to move the leader.
     fn members(&self) -> Vec<Seat>;
 
-    /// Makes another member lead the store. `member`: its address, as [`Store::members`] has it.
+    /// Transfers the store's leadership to `member`, an address as [`Store::members`] returns it.
     fn lead(&self, member: &str) -> Later<Result<(), StoreError>>;
 }
 
-/// One member of a store.
+/// The state of one member of the store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Seat {
-    /// As the settings name it.
+    /// The member's address, as given in the settings.
     pub member: String,
-    /// Why it cannot be used, if that is so: its own words, or what happened to the connection. `None` before it was asked.
+    /// Why the member cannot be used: its error message, or a connection error. `None` if it works or has not
+    /// been contacted yet.
     pub fault: Option<String>,
-    /// Whether it led the store when it was last asked.
+    /// Whether the member was the leader when it was last queried.
     pub leads: bool,
 }
 
-/// The register at one revision.
+/// The cluster state at one revision.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Snapshot {
-    /// Of the store; 0: it is another one than before, and nothing of it counts yet.
+    /// The store's revision, or 0 if the store has been replaced and an operator has not confirmed that yet.
     pub revision: u64,
-    /// Each key with the revision it was written at, in the order of the keys. What cannot be read as what its key
-    /// says is left out, and told as a diagnostic; a transaction that takes it for absent is refused.
+    /// Each key with the revision of its last write and its value, sorted by key.
+    ///
+    /// A value that cannot be decoded is left out, with a warning. A transaction that assumes its key to be
+    /// absent is refused.
     pub entries: Vec<(Key, u64, Value)>,
 }
 
-/// News from a watch.
+/// A notification from a watch.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Watched {
-    /// One revision's changes; `None`: the key is gone, or what stands there cannot be read.
+    /// The changes of one revision.
     Changed {
-        /// Of the store.
+        /// The store's revision.
         revision: u64,
-        /// Keys with their new values; `None`: deleted.
+        /// The changed keys with their new values. `None` means that the key was deleted or its value cannot
+        /// be decoded.
         changes: Vec<(Key, Option<Value>)>,
     },
-    /// There is a gap (the store has forgotten what came next): read again.
+    /// Changes were missed, for example because the store has compacted them. The state must be read again.
     Lost,
 }
 
-/// Why the store gave no answer. All of it is "store away" to the cluster: tried again, never a reason to fail.
+/// The reason why a request to the store failed. The cluster treats every such error as an outage: it retries
+/// and never exits.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
-    /// Nobody answers, or not in time.
+    /// No member responded in time.
     #[error("cannot reach etcd at {member}: {why}")]
     Away {
-        /// Which member was asked last.
+        /// The member that was tried last.
         member: String,
-        /// What happened.
+        /// The cause of the failure.
         why: String,
     },
-    /// It answers, and refuses: login, permission, no room, a version that is not known.
+    /// A member responded but refused the request, because of the login, permissions, its quota or an
+    /// unsupported version.
     #[error("cannot use etcd at {member}: {why}")]
     Refused {
-        /// Which member.
+        /// The member that refused.
         member: String,
-        /// Its words.
+        /// The member's error message.
         why: String,
     },
 }

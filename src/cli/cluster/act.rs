@@ -1,6 +1,7 @@
-//! The words of persons: each goes into the register, and then it is watched until it has come true.
+//! The commands that change a cluster. Each writes a request to the cluster state, and some then poll until
+//! it has taken effect.
 //!
-//! What is waited for is seen in the sheets of one daemon, so the times said are by one clock.
+//! Progress is polled from a single daemon, so all reported durations are measured by one clock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,14 +18,14 @@ use crate::os::clock;
 use crate::record::format::about;
 use crate::report::{self, Code, Failure};
 
-/// Between two looks.
+/// The interval between two polls of the cluster status.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// A wish that was not seen by then has come and gone between two looks. A daemon answers when it has seen it; one of the first
-/// release sees it a moment later.
+/// If a request has not appeared in the status after this time, it came and went between two polls. A current
+/// daemon responds only when it has seen the request, but one of the first release sees it a moment later.
 const PROPAGATION_TIME: Duration = Duration::from_secs(3);
 
-/// How a word is given.
+/// The options of a command that can record a reason.
 #[derive(clap::Args)]
 pub struct RequestArgs {
     /// Record a reason, which `cluster status` shows
@@ -34,7 +35,7 @@ pub struct RequestArgs {
     pub output: OutputArgs,
 }
 
-/// How it is told.
+/// The options that select the daemon and the output format.
 #[derive(clap::Args)]
 pub struct OutputArgs {
     /// Print the resulting cluster status as JSON
@@ -44,7 +45,7 @@ pub struct OutputArgs {
     pub target: Target,
 }
 
-/// How long is waited.
+/// The options that control how long a command waits.
 #[derive(clap::Args)]
 pub struct WaitArgs {
     /// Return without waiting for the result
@@ -141,7 +142,7 @@ pub struct ConfirmArgs {
     output: OutputArgs,
 }
 
-/// Moves a group.
+/// Runs `cluster move`.
 pub fn shift(args: &MoveArgs) -> Result<Code, Failure> {
     let watch = args.wait.watch(&format!("move {}", args.group));
     let mut member = Member::find(&args.request.output.target)?;
@@ -157,7 +158,8 @@ pub fn shift(args: &MoveArgs) -> Result<Code, Failure> {
         );
     };
     let mut progress = Progress::new(args.request.output.json);
-    // What was written is seen a moment later; a wish that was seen and is gone was met, or could not be.
+    // The request appears in the status after a short delay. Once it has appeared and gone, it has been
+    // carried out or refused.
     let (asked, mut wished) = (clock::now(), false);
     let after = wait(&mut member, args.wait.timeout, |sheet| {
         let part = sheet.group(&group)?;
@@ -166,7 +168,7 @@ pub fn shift(args: &MoveArgs) -> Result<Code, Failure> {
         let moved = part.epoch > before.epoch && is_settled(part);
         wished |= part.wish.is_some();
         let gone = part.wish.is_none() && (wished || clock::now() > asked + PROPAGATION_TIME);
-        // One that is down everywhere is on its way: its node is being fenced.
+        // A group without a node is still moving: its node is being fenced.
         let given_up = gone && part.node.is_some() && part.epoch == before.epoch && is_settled(part);
         (moved || given_up).then(|| part.clone())
     })?;
@@ -174,11 +176,11 @@ pub fn shift(args: &MoveArgs) -> Result<Code, Failure> {
     let Some(part) = after else { return late(&group, "move", args.wait.timeout) };
     if part.epoch == before.epoch {
         let on = part.node.unwrap_or_default();
-        let message = format!("cannot move {group}: it stays on {on}");
+        let message = format!("cannot move {group}: the move did not happen, and it is still on {on}");
         return Err(Failure::new(Code::Failed, message).hint(format!("woodward cluster why {group}")));
     }
     let missed = node.as_deref().filter(|wanted| part.node.as_deref() != Some(wanted));
-    let gap = progress.without.map(|time| format!(", {} without service", about(time))).unwrap_or_default();
+    let gap = progress.without.map(|time| format!(", {} of downtime", about(time))).unwrap_or_default();
     if let (Some(on), None, Some("active")) = (&part.node, missed, part.phase.as_deref()) {
         return end(
             &mut member,
@@ -191,7 +193,7 @@ pub fn shift(args: &MoveArgs) -> Result<Code, Failure> {
     Err(Failure::new(Code::Failed, message).hint(format!("woodward cluster why {group}")))
 }
 
-/// Drains a node.
+/// Runs `cluster drain`.
 pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
     let watch = args.wait.watch(&format!("drain {}", args.node));
     let mut member = Member::find(&args.request.output.target)?;
@@ -233,7 +235,7 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
     Ok(if down.is_empty() { code } else { Code::Failed })
 }
 
-/// Takes that back.
+/// Runs `cluster undrain`.
 pub fn undrain(args: &UndrainArgs) -> Result<Code, Failure> {
     let mut member = Member::find(&args.output.target)?;
     let node = member.node(&args.node)?;
@@ -241,7 +243,7 @@ pub fn undrain(args: &UndrainArgs) -> Result<Code, Failure> {
     end(&mut member, &args.output, &format!("{node} may run groups again"))
 }
 
-/// Stops or resumes what is done by itself.
+/// Runs `cluster maintenance`.
 pub fn maintenance(args: &MaintenanceArgs) -> Result<Code, Failure> {
     let mut member = Member::find(&args.request.output.target)?;
     let on = args.on == "on";
@@ -256,7 +258,7 @@ pub fn maintenance(args: &MaintenanceArgs) -> Result<Code, Failure> {
     end(&mut member, &args.request.output, text)
 }
 
-/// Forgets that a group gave up.
+/// Runs `cluster forgive`.
 pub fn forgive(args: &ForgiveArgs) -> Result<Code, Failure> {
     let mut member = Member::find(&args.output.target)?;
     let group = member.group(&args.group)?;
@@ -266,7 +268,7 @@ pub fn forgive(args: &ForgiveArgs) -> Result<Code, Failure> {
     end(&mut member, &args.output, &format!("{group} may run on {nodes} again"))
 }
 
-/// Lets a group run again.
+/// Runs `cluster start`.
 pub fn start(args: &StartArgs) -> Result<Code, Failure> {
     let watch = args.wait.watch(&format!("start {}", args.group));
     let mut member = Member::find(&args.output.target)?;
@@ -282,7 +284,8 @@ pub fn start(args: &StartArgs) -> Result<Code, Failure> {
         let part = sheet.group(&group)?;
         progress.look(part);
         watch.for_text(awaited(part));
-        // First nobody has it, at a revision of its own: that is not the end of it.
+        // The request first leaves the group without a node, in an epoch of its own. That is not the final
+        // result.
         let up = part.phase.as_deref() == Some("active");
         let broken = part.node.is_none() && part.why.starts_with("no node is able");
         // A group that was already running keeps its epoch.
@@ -302,7 +305,7 @@ pub fn start(args: &StartArgs) -> Result<Code, Failure> {
     }
 }
 
-/// Says that a node is off, or that the store counts.
+/// Runs `cluster confirm`.
 pub fn confirm(args: &ConfirmArgs) -> Result<Code, Failure> {
     let mut member = Member::find(&args.output.target)?;
     let Some(node) = &args.node else {
@@ -324,11 +327,11 @@ fn awaited(part: &Part) -> String {
     match (&part.node, part.phase.as_deref()) {
         (Some(node), Some("active" | "stopping")) => format!("{group} to stop on {node}"),
         (Some(node), _) => format!("{group} to start on {node}"),
-        (None, _) => format!("a node to take {group}: {}", part.why),
+        (None, _) => format!("{group} to be assigned to a node (it runs nowhere: {})", part.why),
     }
 }
 
-/// Neither on its way anywhere nor wanted elsewhere.
+/// Returns whether the group is at rest: it is not starting, stopping or about to start.
 fn is_settled(part: &Part) -> bool {
     match part.phase.as_deref() {
         Some("active" | "stopped") => true,
@@ -337,7 +340,8 @@ fn is_settled(part: &Part) -> bool {
     }
 }
 
-/// Gives a word: into the register, or to Pacemaker.
+/// Sends a command to the backend. Parameters without a value are left out, and `message` is the operator's
+/// reason.
 pub fn ask(
     member: &Member,
     verb: &str,
@@ -349,7 +353,7 @@ pub fn ask(
     member.tell(verb, &words)
 }
 
-/// Looks again and again, until `done` says what is to be known, or the time is over.
+/// Polls the cluster status until `done` returns a value. Returns `None` if `within` passes first.
 pub fn wait<T>(
     member: &mut Member,
     within: Duration,
@@ -373,7 +377,7 @@ fn late(what: &str, verb: &str, within: Duration) -> Result<Code, Failure> {
         .hint("the operation continues; check its progress with `woodward cluster status`"))
 }
 
-/// The last line, or all that is known.
+/// Prints the final message, or with `--json` the whole cluster status.
 pub fn end(member: &mut Member, output: &OutputArgs, text: &str) -> Result<Code, Failure> {
     if output.json {
         report::print(&as_json(member.look()?)?);
@@ -383,14 +387,14 @@ pub fn end(member: &mut Member, output: &OutputArgs, text: &str) -> Result<Code,
     Ok(Code::Done)
 }
 
-/// What a group goes through while it is watched: told in a line, and how long nobody served.
+/// Prints the phases that a group goes through on one line, and measures its downtime.
 struct Progress {
     quiet: bool,
-    /// Each step on a line of its own: others are told in between.
+    /// Prints each step on its own line, because several groups are reported at once.
     several: bool,
     told: Vec<String>,
     down: Option<Time>,
-    /// From leaving one node until it was up on the other.
+    /// The time from stopping on one node until being up on the other.
     without: Option<Duration>,
 }
 
@@ -413,8 +417,8 @@ impl Progress {
         }
         let node = part.node.as_deref().unwrap_or("no node");
         let step = match part.phase.as_deref() {
-            Some("stopping") => format!("stops on {node}"),
-            Some("starting") => format!("starts on {node}"),
+            Some("stopping") => format!("stopping on {node}"),
+            Some("starting") => format!("starting on {node}"),
             Some("active") => format!("up on {node}"),
             Some(phase) => format!("{phase} on {node}"),
             None if part.node.is_some() => format!("assigned to {node}"),
@@ -431,7 +435,7 @@ impl Progress {
         self.told.push(step);
     }
 
-    /// Ends the line.
+    /// Ends the progress line.
     fn close(&mut self) {
         if !self.told.is_empty() && !self.quiet && !self.several {
             waiting::print("\n");

@@ -1,4 +1,4 @@
-//! `woodward cluster audit`: proves from what the nodes have recorded that no two epochs of a group overlapped.
+//! `woodward cluster audit`: proves from the nodes' event logs that no two epochs of a group overlapped.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::record::format;
 use crate::record::steady::steady;
 use crate::report::{self, Code, Failure};
 
-/// The file of a history directory that is written to.
+/// The current file of a history directory.
 const HISTORY: &str = "history.jsonl";
 
 /// Check the nodes' event logs for a group that ran twice
@@ -45,7 +45,7 @@ pub struct Args {
     json: bool,
 }
 
-/// Does it.
+/// Runs `cluster audit`.
 pub fn run(args: &Args) -> Result<Code, Failure> {
     let records = records(args)?;
     let nodes: Vec<&str> = records.iter().map(|record| record.node.as_str()).collect();
@@ -72,7 +72,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     })
 }
 
-/// What the nodes have recorded, a record for each node.
+/// Reads the event logs that `args` names and merges them into one log per node.
 fn records(args: &Args) -> Result<Vec<Record>, Failure> {
     let mut all: Vec<Vec<FactLine>> = Vec::new();
     for file in &args.files {
@@ -111,7 +111,7 @@ fn of_file(file: &Path) -> Result<Vec<FactLine>, Failure> {
     if let Ok(facts) = serde_json::from_str::<Vec<FactLine>>(&text) {
         return Ok(facts);
     }
-    // A line of a history has its sum around the fact.
+    // A line of a history file wraps the event together with its checksum.
     #[derive(serde::Deserialize)]
     #[serde(untagged)]
     enum Line {
@@ -122,13 +122,13 @@ fn of_file(file: &Path) -> Result<Vec<FactLine>, Failure> {
     let mut lines = lines.map(|(n, line)| (n, serde_json::from_str::<Line>(line))).peekable();
     if matches!(lines.peek(), Some((_, Ok(Line::Kept { .. })))) {
         if file.ends_with(HISTORY) {
-            // With the older files beside it, whose times it may correct.
+            // Read the whole directory, because this file may correct the timestamps in the older files.
             let directory = file.parent().filter(|above| !above.as_os_str().is_empty());
             if let Some(facts) = story::find(directory.unwrap_or(Path::new(".")), None)? {
                 return Ok(facts);
             }
         }
-        // What a power cut has torn is skipped, as by whoever reads the directory.
+        // Lines that a power failure has corrupted are skipped, as they are when a directory is read.
         let facts = lines.filter_map(|(_, line)| match line.ok()? {
             Line::Kept { fact } | Line::Told(fact) => Some(fact),
         });
@@ -143,7 +143,7 @@ fn of_file(file: &Path) -> Result<Vec<FactLine>, Failure> {
         .collect()
 }
 
-/// What was found about one group: the verdict first.
+/// Renders the result for one group, beginning with the verdict.
 fn page(audit: &Audit, error: u64, zone: fn(u64) -> i32) -> String {
     let mut out = String::new();
     let mut say = |text: &str, indent: usize| {

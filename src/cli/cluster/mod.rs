@@ -1,7 +1,8 @@
-//! `woodward cluster`: which node runs which tree, and the words of persons about it.
+//! `woodward cluster`: shows which node runs which failover group, and passes on operators' requests.
 //!
-//! Every verb asks one daemon of this host that is in a cluster; what it knows is what the whole cluster knows, up to its
-//! last look at the register. Where Pacemaker places the trees, it is asked instead. `audit` reads records instead, also of nodes that are gone.
+//! Each command queries the one daemon on this host that is a cluster member. That daemon knows the whole
+//! cluster state as of its last update from etcd. If Pacemaker places the groups, Pacemaker is queried
+//! instead. `audit` is the exception: it reads event logs, including those of nodes that no longer exist.
 
 mod act;
 mod audit;
@@ -50,7 +51,7 @@ enum Verb {
     Audit(audit::Args),
 }
 
-/// Does it.
+/// Runs the `woodward cluster` subcommand.
 pub fn run(args: Args) -> ExitCode {
     report::end(match args.verb {
         Verb::Status(args) => page::run(&args),
@@ -70,22 +71,22 @@ pub fn run(args: Args) -> ExitCode {
     })
 }
 
-/// Whoever can be asked about the cluster of this host, and what is known there.
+/// A connection to this host's cluster, with the latest cluster status.
 struct Member {
     of: Engine,
     sheet: Sheet,
 }
 
-/// Who places the groups.
+/// The cluster backend, which decides where groups run.
 enum Engine {
-    /// A daemon that is in a cluster of woodward's own.
+    /// A daemon that is a member of an etcd-based woodward cluster.
     Woodward { client: Box<Client>, endpoint: Endpoint },
-    /// Pacemaker.
+    /// The Pacemaker of this host.
     Pacemaker,
 }
 
 impl Member {
-    /// The one daemon here that is in a cluster; if there is none, the Pacemaker of this host.
+    /// Connects to the one daemon on this host that is a cluster member, or to Pacemaker if there is none.
     fn find(target: &Target) -> Result<Member, Failure> {
         Member::of_woodward(target).or_else(|failure| {
             let pacemaker = || pacemaker::status::look().map(|sheet| Member { of: Engine::Pacemaker, sheet });
@@ -118,7 +119,7 @@ impl Member {
         }
     }
 
-    /// What it knows now.
+    /// Fetches the current cluster status.
     fn look(&mut self) -> Result<&Sheet, Failure> {
         self.sheet = match &self.of {
             Engine::Woodward { client, endpoint } => client.get(endpoint, "/v1/cluster")?,
@@ -129,7 +130,7 @@ impl Member {
         Ok(&self.sheet)
     }
 
-    /// What only a daemon in a cluster of woodward's own can be asked; `None`: Pacemaker places the groups.
+    /// Sends a GET request to the daemon. Returns `None` if the backend is Pacemaker.
     fn get<T: DeserializeOwned>(&self, uri: &str) -> Result<Option<T>, Failure> {
         match &self.of {
             Engine::Woodward { client, endpoint } => Ok(Some(client.get(endpoint, uri)?)),
@@ -137,7 +138,7 @@ impl Member {
         }
     }
 
-    /// Gives a person's word to whoever places the groups.
+    /// Sends an operator's command, with its parameters, to the backend.
     fn tell(&self, verb: &str, words: &[(&str, &str)]) -> Result<(), Failure> {
         match &self.of {
             Engine::Woodward { client, endpoint } => {
@@ -158,13 +159,13 @@ impl Member {
         }
     }
 
-    /// The full name of a group: itself, or one that looks like it.
+    /// Returns `asked` if a group has that name. Otherwise the error suggests a similar name.
     fn group(&self, asked: &str) -> Result<String, Failure> {
         let names: Vec<&str> = self.sheet.groups.iter().map(|part| part.group.as_str()).collect();
         self.named(asked, "group", &names)
     }
 
-    /// The full name of a node.
+    /// Returns `asked` if a node has that name. Otherwise the error suggests a similar name.
     fn node(&self, asked: &str) -> Result<String, Failure> {
         let names: Vec<&str> = self.sheet.nodes.iter().map(|node| node.name.as_str()).collect();
         self.named(asked, "node", &names)
@@ -185,7 +186,8 @@ impl Member {
     }
 }
 
-/// What a daemon has refused. One that runs since before this program was installed may not know the word at all.
+/// Converts a daemon's refusal into a failure. A daemon that is older than this program may not know the
+/// command, and then the hint is to upgrade.
 fn refusal(problem: Problem) -> Failure {
     let is_new = ["unknown cluster command", "no such verb of a cluster", "unknown `"]
         .iter()
@@ -198,26 +200,28 @@ fn refusal(problem: Problem) -> Failure {
     Failure { message, ..failure }.hint("run `woodward upgrade`")
 }
 
-/// Groups of the cluster of a daemon that run elsewhere or nowhere, a line each.
+/// Returns the name and a status line of each group in the daemon's cluster that runs on another node or on
+/// none.
 pub fn elsewhere(client: &Client, endpoint: &Endpoint) -> Vec<(String, String)> {
-    // A daemon in no cluster says so, an older one knows no such address.
+    // The request fails if the daemon is not in a cluster, or is too old to have this endpoint.
     let Ok(sheet) = client.get::<Sheet>(endpoint, "/v1/cluster") else { return Vec::new() };
     let away = sheet.groups.iter().filter(|part| part.node.as_deref() != Some(&sheet.node));
     away.map(|part| (part.group.clone(), where_it_is(part, sheet.at))).collect()
 }
 
-/// Where the tree of a path is, if the cluster of a daemon has it elsewhere or nowhere: its name, and a line.
+/// Returns the name and status line of the group that contains `path`, if that group runs on another node or
+/// on none.
 pub fn place(client: &Client, endpoint: &Endpoint, path: &str) -> Option<(String, String)> {
     let group = path.trim_matches('/').split('/').next().unwrap_or(path);
     elsewhere(client, endpoint).into_iter().find(|(name, _)| name == group)
 }
 
-/// The same of a path that no daemon here has.
+/// Like [`locate_remote`], but queries every daemon on this host. It is for a path that none of them runs.
 pub fn place_of_unknown(client: &Client, path: &str) -> Option<(String, String)> {
     client.endpoints().iter().find_map(|endpoint| place(client, endpoint, path))
 }
 
-/// Why a path was not found: it may be of a group that is elsewhere.
+/// Converts a "not found" problem into a failure that says where the path's group runs, if it runs elsewhere.
 pub fn not_here(client: &Client, asked: &str, problem: Problem) -> Failure {
     let failure = Failure::from(problem);
     match place_of_unknown(client, asked) {
@@ -227,7 +231,7 @@ pub fn not_here(client: &Client, asked: &str, problem: Problem) -> Failure {
     }
 }
 
-/// As a group is told of where it is not.
+/// Returns the status line for a group that does not run on this node.
 fn where_it_is(part: &Part, now: u64) -> String {
     let group = &part.group;
     let ago = lasted(now.saturating_sub(part.since));
@@ -239,7 +243,7 @@ fn where_it_is(part: &Part, now: u64) -> String {
     }
 }
 
-/// As JSON, with a newline at the end.
+/// Formats `value` as JSON with a trailing newline.
 fn as_json<T: serde::Serialize>(value: &T) -> Result<String, Failure> {
     let text = serde_json::to_string_pretty(value);
     text.map(|text| text + "\n").map_err(|error| super::target::misread(&error).into())

@@ -1,4 +1,5 @@
-//! `woodward cluster status`: who is alive, who has what since when and why, on one page for 3 a.m.
+//! `woodward cluster status`: one page that shows which nodes are alive, and where each group runs, since
+//! when and why.
 
 use super::super::style::{Colour, Style, WIDTH, blanks, watch, width, wrap};
 use super::super::target::Target;
@@ -23,12 +24,12 @@ pub struct Args {
     target: Target,
 }
 
-/// Where the second column begins, the right end of the third, and where the last begins.
+/// The layout of a row: the start of the second column, the end of the third, and the start of the last.
 const SECOND: usize = 18;
 const THIRD: usize = 45;
 const LAST: usize = 48;
 
-/// Shows it.
+/// Runs `cluster status`.
 pub fn run(args: &Args) -> Result<Code, Failure> {
     let show = || {
         let member = Member::find(&args.target)?;
@@ -42,7 +43,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     Ok(Code::Done)
 }
 
-/// The page. Lines end with newlines and fit 80 columns.
+/// Renders the status page. Every line ends with a newline and fits in 80 columns.
 pub fn page(report: &ClusterReport, style: Style) -> String {
     let sheet = &report.sheet;
     let mut out = head(report, style);
@@ -71,7 +72,7 @@ pub fn page(report: &ClusterReport, style: Style) -> String {
     style.text(&out)
 }
 
-/// `cluster woodward seen from gas01: degraded, 2 of 3 groups up`.
+/// Renders the summary, which begins like `cluster woodward on gas01: degraded, 2 of 3 groups up`.
 fn head(report: &ClusterReport, style: Style) -> String {
     let sheet = &report.sheet;
     let is_unwell = |part: &Part| sheet.is_up(part) && report.verdict(part).condition != Condition::Healthy;
@@ -125,7 +126,7 @@ fn head(report: &ClusterReport, style: Style) -> String {
     out
 }
 
-/// Why this node may run nothing, in a word; `None`: it is not known.
+/// Returns a short reason why this node has no lease, or `None` if the reason is unknown.
 fn trouble(sheet: &Sheet) -> Option<&'static str> {
     let faults: Vec<&str> = sheet.store.iter().filter_map(|member| member.fault.as_deref()).collect();
     Some(match sheet.absence? {
@@ -143,12 +144,12 @@ fn trouble(sheet: &Sheet) -> Option<&'static str> {
     })
 }
 
-/// Members answer, and want another login or role.
+/// Returns whether an etcd member rejects this node's login or permissions.
 fn is_locked_out(sheet: &Sheet) -> bool {
     sheet.store.iter().filter_map(|member| member.fault.as_deref()).any(is_locked)
 }
 
-/// What helps a node that may run nothing.
+/// Returns what has to happen before this node gets a lease.
 fn remedy(sheet: &Sheet) -> String {
     let confirm = "if that was done on purpose, run `woodward cluster confirm --etcd` on one node";
     match sheet.absence {
@@ -166,13 +167,13 @@ fn remedy(sheet: &Sheet) -> String {
                 .to_owned()
         }
         Some(Away::Joins) if sheet.store.iter().all(|member| member.fault.is_none()) => {
-            "this node joins automatically once any earlier lease in its name has expired".to_owned()
+            "this node joins automatically as soon as its previous lease has expired".to_owned()
         }
         Some(Away::NoStore | Away::Joins) | None => "this node joins as soon as etcd responds".to_owned(),
     }
 }
 
-/// Fence agents that would not do when they are needed.
+/// Renders a warning for each fence agent that failed its last check.
 fn faulty_agents(sheet: &Sheet, style: Style) -> String {
     let mut out = String::new();
     for look in &sheet.agents {
@@ -257,14 +258,14 @@ fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
         Some(phase) => why.push(phase.to_owned()),
     }
     why.extend(trouble);
-    why.push(if is_retired(sheet, part) { "no node has its tree".to_owned() } else { part.why.clone() });
+    why.push(if is_retired(sheet, part) { "no node has its tree file".to_owned() } else { part.why.clone() });
     if let Some(wish) = &part.wish {
         let to = wish.to.as_deref().unwrap_or("another node");
         why.push(format!("move to {to} requested by {}", requester(&wish.by)));
     }
     if let Some(probe) = &part.probe {
         why.push(match (probe.able, &probe.why) {
-            (None, _) => format!("probing whether {} can run it", probe.node),
+            (None, _) => format!("checking whether {} can run it before failback", probe.node),
             (Some(true), _) => format!("{} can run it", probe.node),
             (Some(false), why) => {
                 format!("{} cannot run it: {}", probe.node, why.as_deref().unwrap_or("no reason given"))
@@ -288,7 +289,7 @@ fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
     }
     for candidate in &part.candidates {
         let Some(avoided) = &candidate.avoided else { continue };
-        let text = format!("avoids {} for {} more: {}", candidate.node, lasted(avoided.left), avoided.why);
+        let text = format!("will not retry {} for {}: {}", candidate.node, lasted(avoided.left), avoided.why);
         for line in wrap(&text, WIDTH - 4) {
             out.push_str(&format!("    {line}\n"));
         }
@@ -296,30 +297,31 @@ fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
     out
 }
 
-/// Why nothing of a group is at work though it has a node, in a clause; `None`: it is, as far as is known.
+/// Returns a clause that explains why a group is not running although it has a node, or `None` if it is
+/// running as far as this node knows.
 pub fn not_at_work(sheet: &Sheet, part: &Part) -> Option<String> {
     let name = part.node.as_deref()?;
     if let Some(waits) = &part.waits {
-        return Some(format!("{waits}; once {name} is off, run woodward cluster confirm {name}"));
+        return Some(format!("{waits}; to continue, power off {name}, then run woodward cluster confirm {name}"));
     }
     let node = sheet.node(name)?;
     match node.state {
         _ if name == sheet.node && sheet.term.is_none() => Some(format!("{name} has no lease")),
-        Seen::Silent if sheet.term.is_none() => Some(format!("no heartbeat from {name} is visible here")),
+        Seen::Silent if sheet.term.is_none() => Some(format!("this node sees no heartbeats from {name}")),
         Seen::Silent if sheet.pause.is_some() => {
-            Some(format!("{name} is silent and may still be running it"))
+            Some(format!("{name} sends no heartbeats but may still be running it"))
         }
         Seen::Silent | Seen::Fenced => Some("its node is dead".to_owned()),
         Seen::Alive | Seen::Absent => None,
     }
 }
 
-/// A line in columns; what is too long for the last one goes on below.
+/// Renders one table row. The last column wraps onto further lines.
 fn row(mark: String, [first, second, third, last]: [&str; 4]) -> String {
     let left = format!("{first}{}{second}", blanks(SECOND.saturating_sub(2 + width(first)).max(1)));
     let gap = THIRD.saturating_sub(2 + width(&left) + width(third)).max(1);
     let front = format!("{left}{}{third}   ", blanks(gap));
-    // Names that are too long push the reason out; then it stands below.
+    // If long names reach into the last column, its text begins on the next line.
     let below = 2 + width(&front) > LAST;
     let lines = wrap(last, WIDTH - LAST);
     let beside = if below { "" } else { lines.first().map_or("", String::as_str) };
@@ -342,7 +344,7 @@ fn footer(sheet: &Sheet) -> String {
     if hints.is_empty() { String::new() } else { format!("\n{}\n", hints.join("\n")) }
 }
 
-/// `ana: "mirror is being moved"`.
+/// Formats who made a request and why, like `ana: "mirror is being moved"`.
 fn requester(word: &Word) -> String {
     match &word.text {
         Some(text) => format!("{}: \"{text}\"", word.by),

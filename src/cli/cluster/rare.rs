@@ -1,4 +1,4 @@
-//! Words that are needed seldom: a pause, a node that is gone for good, a look at fence agents.
+//! The `cluster` commands that are rarely needed: `pause`, `remove` and `fence --test`.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::diagnostic::durations::lasted;
 use crate::diagnostic::quantities;
 use crate::report::{self, Code, Failure};
 
-/// So soon every node that can has seen a pause.
+/// How long to wait for a change to reach every node.
 const PROPAGATION_TIME: Duration = Duration::from_secs(5);
 
 /// Keep groups running without etcd, and suspend takeovers
@@ -53,7 +53,7 @@ pub struct FenceArgs {
     target: Target,
 }
 
-/// Begins a pause, or ends it.
+/// Runs `cluster pause`.
 pub fn pause(args: &PauseArgs) -> Result<Code, Failure> {
     let mut member = Member::find(&args.request.output.target)?;
     if args.on == "off" {
@@ -75,7 +75,8 @@ pub fn pause(args: &PauseArgs) -> Result<Code, Failure> {
     end(&mut member, &args.request.output, &text)
 }
 
-/// Nodes that have groups and do not run on for so long.
+/// Returns the live nodes that run groups and whose lease time is shorter than `lasts`, so the pause does not
+/// cover them.
 fn others(sheet: &Sheet, lasts: Duration) -> Vec<String> {
     let short = |hold: u64| Duration::from_millis(hold) < lasts;
     let nodes = sheet.nodes.iter().filter(|node| node.state == Seen::Alive && !node.groups.is_empty());
@@ -83,7 +84,7 @@ fn others(sheet: &Sheet, lasts: Duration) -> Vec<String> {
     nodes.map(|node| node.name.clone()).collect()
 }
 
-/// Forgets a node.
+/// Runs `cluster remove`.
 pub fn remove(args: &RemoveArgs) -> Result<Code, Failure> {
     let mut member = Member::find(&args.output.target)?;
     let node = member.node(&args.node)?;
@@ -99,27 +100,27 @@ pub fn remove(args: &RemoveArgs) -> Result<Code, Failure> {
     end(&mut member, &args.output, &format!("{node} was removed{rest}"))
 }
 
-/// Looks at the fence agents for a node.
+/// Runs `cluster fence --test`.
 pub fn fence(args: &FenceArgs) -> Result<Code, Failure> {
     let member = Member::find(&args.target)?;
     let node = member.node(&args.node)?;
     let uri = format!("/v1/cluster/fence?node={}", encode(&node));
     let Some(looks) = member.get::<Vec<Look>>(&uri)? else {
         let message = format!("cannot test the fence agents for {node}: Pacemaker manages them");
-        return Err(Failure::new(Code::Failed, message).hint("crm_mon; stonith_admin --list=NODE"));
+        return Err(Failure::new(Code::Failed, message).hint("check them with `crm_mon` or `stonith_admin --list=NODE`"));
     };
     if looks.is_empty() {
         let message = format!(
             "cannot fence {node} from {}: no tree there names a fence agent for it",
             member.sheet.node
         );
-        return Err(Failure::new(Code::Failed, message).hint("fencing = { command = [...] } in [failover]"));
+        return Err(Failure::new(Code::Failed, message).hint("add fencing = { command = [...] } to [failover]"));
     }
     report::print(&if args.json { as_json(&looks)? } else { page(&looks, Style::here()) });
     Ok(if would_do(&looks) { Code::Done } else { Code::Failed })
 }
 
-/// All agents of one level would do.
+/// Returns whether all agents of at least one level work.
 fn would_do(looks: &[Look]) -> bool {
     let good =
         |level: usize| looks.iter().filter(|look| look.level == level).all(|look| look.fault.is_none());

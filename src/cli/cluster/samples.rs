@@ -1,4 +1,4 @@
-//! Made-up sheets for the tests of pages.
+//! Sample cluster statuses for the rendering tests.
 
 use crate::control::cluster::sheet::{Avoided, Candidate, Member, Node, Part, Seen, Sheet, Term, Word};
 
@@ -42,7 +42,8 @@ pub fn part(group: &str, node: Option<&str>, epoch: u64, phase: Option<&str>, ag
     }
 }
 
-/// Night: gas01 has lost its power; acs was taken over, grid is coming up, integral can run nowhere.
+/// Returns a cluster in trouble: gas01 has lost power, acs was taken over, grid is starting, and no node can
+/// run integral.
 pub fn night() -> Sheet {
     let candidate = |node: &str, why_not: &[&str]| Candidate {
         node: node.to_owned(),

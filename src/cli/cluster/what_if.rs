@@ -1,5 +1,5 @@
-//! `woodward cluster what-if kill NODE`: what would become of its groups. The answer comes from the same placement that
-//! decides when nodes really die.
+//! `woodward cluster what-if kill NODE`: previews what would happen to a node's groups. The preview uses the
+//! same placement code as a real failover.
 
 use super::super::style::{Style, WIDTH, blanks, width, wrap};
 use super::super::target::Target;
@@ -31,7 +31,7 @@ enum What {
     },
 }
 
-/// Says it; nothing is done.
+/// Runs `cluster what-if`, which changes nothing.
 pub fn run(args: &Args) -> Result<Code, Failure> {
     let What::Kill { nodes, json, target } = &args.what;
     let member = Member::find(target)?;
@@ -48,7 +48,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     Ok(Code::Done)
 }
 
-/// The page: each group of the dead in the order of starting, then who is not concerned.
+/// Renders the groups of the `dead` nodes in start order, followed by the groups that are not affected.
 pub fn page(sheet: &Sheet, dead: &[String], foretold: &[Foretold], style: Style) -> String {
     let s = if dead.len() == 1 { "s" } else { "" };
     let mut out =
@@ -88,7 +88,7 @@ pub fn page(sheet: &Sheet, dead: &[String], foretold: &[Foretold], style: Style)
     style.text(&out)
 }
 
-/// `up after 4.2s: wait 3.0s, its last start 1.2s; starts 2nd there`.
+/// Describes how long a takeover would take, like `up after 4.2s: 3.0s wait + 1.2s start`.
 fn up(sheet: &Sheet, one: &Foretold) -> String {
     let wait = sheet.node(&one.from).and_then(|node| node.timing).map(|[_, _, wait]| wait);
     let mut text = match (one.predicted, wait, one.start_took) {

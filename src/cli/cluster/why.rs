@@ -1,4 +1,5 @@
-//! `woodward cluster why GROUP`: the chain of facts that put a group where it is, and what keeps it from every other node.
+//! `woodward cluster why GROUP`: shows the events that put a group on its node, and why it is not on each
+//! other node.
 
 use super::super::style::{Style, WIDTH, blanks, width, wrap};
 use super::super::target::Target;
@@ -25,11 +26,12 @@ pub struct Args {
     target: Target,
 }
 
-/// Facts shown at most: those of the last ownership and what led to it.
+/// The most events that are shown for the current epoch and its cause.
 const FACTS: usize = 24;
-/// What led to a move happened at most so long before it, milliseconds.
+/// An event counts as a cause of a move if it happened at most this many milliseconds earlier.
 const CAUSES: u64 = 60_000;
 
+/// The output of `--json`.
 #[derive(serde::Serialize)]
 struct Told<'a> {
     group: &'a Part,
@@ -37,7 +39,7 @@ struct Told<'a> {
     earlier: &'a [FactLine],
 }
 
-/// Explains it.
+/// Runs `cluster why`.
 pub fn run(args: &Args) -> Result<Code, Failure> {
     let member = Member::find(&args.target)?;
     let group = member.group(&args.group)?;
@@ -54,8 +56,8 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     Ok(Code::Done)
 }
 
-/// Of all facts of a daemon those about a group and what it depends on: from the cause of its last move on, and the moves
-/// before that.
+/// Selects the events that concern a group or the cluster as a whole. Returns those from the cause of the
+/// last move onward, and up to five earlier moves.
 fn chain(part: &Part, all: &[FactLine]) -> (Vec<FactLine>, Vec<FactLine>) {
     let concerned = |fact: &&FactLine| {
         let own = fact.path == part.group
@@ -84,7 +86,7 @@ fn chain(part: &Part, all: &[FactLine]) -> (Vec<FactLine>, Vec<FactLine>) {
     let facts: Vec<FactLine> = all.iter().filter(concerned).cloned().collect();
     let is_move = |fact: &FactLine| fact.is(FactKind::GroupGiven) && fact.path == part.group;
     let begin = facts.iter().position(|fact| is_move(fact) && fact.number("epoch") == Some(part.epoch));
-    // A node that neither decided it nor has the group has recorded nothing of it.
+    // A node records a move only if it decided the move or took part in it.
     let Some(begin) = begin.or_else(|| facts.iter().rposition(is_move)) else {
         return (Vec::new(), Vec::new());
     };
@@ -95,7 +97,7 @@ fn chain(part: &Part, all: &[FactLine]) -> (Vec<FactLine>, Vec<FactLine>) {
     let mut shown = facts[cause..].to_vec();
     if shown.len() > FACTS {
         let cut = shown.len() - FACTS;
-        // The move and its cause stay, what came after it in between goes.
+        // Keep the move and its cause, and drop the events that directly follow them.
         let keep = (begin - cause + 1).min(FACTS / 2);
         shown.drain(keep..keep + cut);
     }
@@ -103,7 +105,8 @@ fn chain(part: &Part, all: &[FactLine]) -> (Vec<FactLine>, Vec<FactLine>) {
     (shown, earlier[few..].to_vec())
 }
 
-/// The page: the answer in a sentence, cause to effect, now, and every other node.
+/// Renders the explanation: a one-sentence answer, the events from cause to effect, the current state, and a
+/// line for each other node.
 pub fn page(
     sheet: &Sheet,
     part: &Part,
@@ -113,7 +116,7 @@ pub fn page(
     style: Style,
 ) -> String {
     let mut out = String::new();
-    // What goes on in the next line stands below the text, not below its front.
+    // Continuation lines are aligned with the text, not with its prefix.
     let mut say = |front: &str, text: &str| {
         let indent = width(front).max(2);
         for (n, line) in wrap(text, WIDTH - indent).iter().enumerate() {
@@ -170,9 +173,9 @@ pub fn page(
             why.push_str(&format!("; avoided for {} more", lasted(avoided.left)));
         }
         let able = match (&part.node, &part.waits) {
-            (_, Some(waits)) => &format!("it could run there, but {waits}"),
-            (Some(_), None) => "it could run there",
-            (None, None) => "it could run there, and will",
+            (_, Some(waits)) => &format!("eligible, but the takeover is blocked ({waits})"),
+            (Some(_), None) => "eligible, but the group already has a node",
+            (None, None) => "eligible; the group is about to be assigned to a node",
         };
         say(&format!("not on {}: ", candidate.node), if why.is_empty() { able } else { &why });
     }
@@ -185,7 +188,7 @@ pub fn page(
     style.text(&out)
 }
 
-/// What it is doing, and on what that rests.
+/// Describes the group's current state and the lease or heartbeat on which that knowledge rests.
 fn now(sheet: &Sheet, part: &Part) -> String {
     let mut parts = Vec::new();
     match (&part.node, part.phase.as_deref()) {

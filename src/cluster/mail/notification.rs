@@ -1,4 +1,5 @@
-//! What a message says, for somebody who was asleep a minute ago: what, from where to where, why, since when, what to do.
+//! The text of a cluster alert. It is written for someone who has just been woken up: what happened, where,
+//! why, when, and what to do.
 
 use serde_json::json;
 use woodward_engine::cluster::register::Why;
@@ -8,12 +9,14 @@ use crate::alert::notification::{Notification, one_line};
 use crate::cluster::messages;
 use crate::record::format as time;
 
-/// What is to be said of a fact on this node at this time (milliseconds since 1970); `None`: nobody is to be woken for it.
+/// Returns the alert for an event on the node `me`, or `None` if the event needs no alert. `at` is in
+/// milliseconds since 1970.
 pub(super) fn of(fact: &Fact, me: &Name, cluster: &str, at: u64) -> Option<Notification> {
     let (kind, clause) = messages::fact(fact);
     let plain = |what: String, help: &str| (what, vec![("Do", help.to_owned())], true);
     let (what, rows, repeats) = match fact {
-        // Told by whoever decided it and by the new owner: the new owner writes, or, if there is none, who decided.
+        // Both the deciding node and the new owner log a move. The new owner sends the alert, or the deciding
+        // node if there is no new owner.
         Fact::Given { group, from, to: Some(to), why, .. } if to == me && from.as_ref() != Some(to) => {
             let from_where = from.as_deref().unwrap_or("no node");
             let what = format!("{group} moves from {from_where} to {to}");
@@ -84,7 +87,7 @@ pub(super) fn of(fact: &Fact, me: &Name, cluster: &str, at: u64) -> Option<Notif
     let mut all = vec![("What", format!("{what}: {clause}"))];
     all.extend(rows);
     all.push(("When", format!("{} (reported by {me}, cluster {cluster})", time::rfc3339(at))));
-    // Whoever tells these sees to it that they are not told too often.
+    // The caller limits the rate of outage alerts itself.
     let repeats = repeats && !matches!(fact, Fact::StoreAway { .. } | Fact::StoreBack);
     let subject = format!("[woodward {cluster}] {what}");
     let fields = json!({ "cluster": cluster, "node": &**me, "group": group, "at": at });

@@ -1,10 +1,13 @@
-//! Beats, hedged. A proposal that a member has passed on to a leader that is dead hangs there for seconds, longer than
-//! anybody's right to run: so no beat waits for another, and none relies on one member.
+//! Hedged heartbeats. A proposal that a member has forwarded to a dead leader hangs for seconds, which is
+//! longer than a lease. So a heartbeat never waits for an earlier one, and never relies on a single member.
 //!
-//! When all is well a beat goes through one member, each in its turn, so that every connection is in use and known to work. Whoever
-//! does not answer within a quarter of a beat, or fails, is not good: the beat goes to all others at once, and until that
-//! member answers again every beat goes to it *and* to a good one; when none is good, to all at once. The first definite
-//! answer counts. That is one small write a beat as long as nothing is wrong.
+//! * Normally each heartbeat goes to one member, in rotation, so that every connection stays in use and is
+//!   known to work. That costs one small write per heartbeat.
+//! * A member that fails, or does not respond within a quarter of the interval, is marked unhealthy. The
+//!   heartbeat then goes to all other members at once.
+//! * Until that member responds again, every heartbeat goes to it *and* to a healthy member. If no member is
+//!   healthy, it goes to all of them.
+//! * The first definite response is the result.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,23 +20,24 @@ use super::gateway::{self, Transacted};
 use super::member::{Lane, Member};
 use super::{Shared, credentials};
 
-/// Sends a beat; what comes of it is known after two beats.
+/// Sends a heartbeat and returns the result within two heartbeat intervals.
 pub(super) async fn hedged(shared: &Arc<Shared>, transaction: &Transaction) -> Answer {
     credentials::look(shared);
     let now = Instant::now();
     let (patience, until) = (now + shared.beat() / 4, now + shared.beat() * 2);
     let (Some(_), Some(base)) = (shared.common.cluster(), shared.common.base()) else {
-        // Nobody beats before it has read the register, and with that this is settled.
+        // A node reads the cluster state before its first heartbeat, and that read determines both values.
         return Answer::Unknown;
     };
     let Some(body) = gateway::transaction(&shared.prefix, base, transaction) else { return Answer::Refused };
     let (answers, mut heard) = unbounded_channel();
     let send = |member: &Arc<Member>| {
         let (member, body, answers) = (member.clone(), body.clone(), answers.clone());
-        // On its own: whoever has its answer must not cut off the others, whose connections are good for the next beat.
+        // Each request has its own task, so that the first response does not cancel the others and close
+        // connections that the next heartbeat needs.
         tokio::spawn(async move {
             let answer = member.ask::<Transacted>(Lane::Beat, gateway::TXN, body, until).await;
-            // Nobody may be listening any more.
+            // The receiver is gone if another member has responded first.
             let _ = answers.send(answer);
         });
     };

@@ -1,12 +1,12 @@
-//! What this side shows to etcd, renewed while it is at work. Nobody who asks etcd something waits for that.
+//! The credentials for etcd, which can be rotated at run time. Requests never wait for the periodic check.
 //!
-//! | renewed | counts |
+//! | credential | takes effect |
 //! |---|---|
-//! | certificates | when more members take them than refuse them and still take those from before |
-//! | password | at the next login; after it the last one that was taken is tried |
+//! | certificates | when more members accept them than reject them while still accepting the old ones |
+//! | password | at the next login; if it is rejected, the last accepted password is tried |
 //!
-//! So neither a renewal that went wrong nor one that etcd does not know of yet costs anybody the register. Connections that stand are
-//! used on: etcd looks at certificates when one is made.
+//! So a botched rotation, or one that etcd does not know about yet, does not cut the node off. Existing
+//! connections stay in use, because etcd checks certificates only when a connection is made.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -21,20 +21,20 @@ use crate::settings;
 use crate::store::renewed::Renewed;
 use crate::store::tls::{Files, Tls, TlsError};
 
-/// Files are looked at so often.
+/// The interval at which the files are checked for changes.
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);
-/// So soon after a member could not be used: others may have mended just that.
+/// The files are checked this soon after a member has failed, because new credentials may fix that.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct Credentials {
     pub login: Option<Arc<Login>>,
     tls: Option<Arc<Renewed<Tls>>>,
-    /// When files are to be looked at again; `None`: it is being done, or there are none.
+    /// When the files are checked next. `None` while a check is running, or if there are no files.
     look_again: Mutex<Option<Instant>>,
 }
 
-/// Who logs in.
+/// The etcd user and its password.
 pub(super) struct Login {
     pub name: String,
     pub password: Arc<Renewed<String>>,
@@ -43,14 +43,14 @@ pub(super) struct Login {
 
 #[derive(Default)]
 struct Logins {
-    /// The last password that etcd has taken.
+    /// The last password that etcd accepted.
     taken: Option<Arc<String>>,
-    /// The one of which was said that it was not.
+    /// The rejected password about which a warning has already been logged.
     refused: Option<Arc<String>>,
 }
 
 impl fmt::Debug for Login {
-    /// Without passwords.
+    /// Omits the passwords.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Login").field("name", &self.name).finish_non_exhaustive()
     }
@@ -65,7 +65,8 @@ fn warn(text: &str) {
 }
 
 impl Credentials {
-    /// `files`: of certificates, if any are needed. `password_file`: where the user's password is renewed.
+    /// Loads the credentials. `files` are the certificates, if any are needed. `password_file` is checked for
+    /// a new password.
     pub(super) fn open(
         user: Option<User>,
         password_file: Option<PathBuf>,
@@ -83,12 +84,13 @@ impl Credentials {
         Ok(Credentials { login, tls, look_again: Mutex::new(renewable.then(Instant::now)) })
     }
 
-    /// What is shown to members that are asked by https.
+    /// Returns the TLS configuration for members that use https.
     pub(super) fn tls(&self) -> Option<Arc<Tls>> {
         self.tls.as_ref().map(|tls| tls.used())
     }
 
-    /// A member cannot be used, and the files may say why.
+    /// Brings the next check of the files forward, because a member has failed and the credentials may be the
+    /// cause.
     pub(super) fn doubt(&self) {
         if let Some(again) = lock(&self.look_again).as_mut() {
             *again = (*again).min(Instant::now() + RETRY_DELAY);
@@ -107,14 +109,14 @@ fn first_line(file: &Path) -> Result<String, String> {
 }
 
 impl Login {
-    /// What the file has now; and what was taken last, if that is another one.
+    /// Returns the current password from the file, and the last accepted password if it differs.
     pub(super) async fn passwords(&self) -> (Arc<String>, Option<Arc<String>>) {
         let now = self.password.fresh().await;
         let before = lock(&self.logins).taken.clone().filter(|before| *before != now);
         (now, before)
     }
 
-    /// This one was taken.
+    /// Records that etcd accepted `password`, and warns once if that is not the password in the file.
     pub(super) fn note(&self, password: Arc<String>) {
         let now = self.password.used();
         let mut logins = lock(&self.logins);
@@ -125,7 +127,7 @@ impl Login {
     }
 }
 
-/// Looks behind everybody's back whether something was renewed, if it is time.
+/// Checks for rotated credentials in the background, if a check is due.
 pub(super) fn look(shared: &Arc<Shared>) {
     if shared.common.credentials.is_due() {
         let shared = shared.clone();
@@ -136,11 +138,11 @@ pub(super) fn look(shared: &Arc<Shared>) {
     }
 }
 
-/// Takes what was renewed if etcd does.
+/// Rereads the files, and switches to new certificates if etcd accepts them.
 pub(super) async fn renew(shared: &Arc<Shared>) {
     let Credentials { login, tls, .. } = &shared.common.credentials;
     if let Some(login) = login {
-        // A login does it, too; that the file cannot be read is to be known before one is needed.
+        // A login rereads the file too, but an unreadable file should be reported before a login is needed.
         login.password.fresh().await;
     }
     let Some(tls) = tls else { return };
@@ -150,7 +152,8 @@ pub(super) async fn renew(shared: &Arc<Shared>) {
         let (new, old, patience) = (candidate.made.clone(), tls.used(), shared.patience());
         asked.spawn(async move {
             let Err(why) = member.talks_to(&new, patience).await else { return Ok(()) };
-            // One that is away refuses nothing.
+            // A member that also fails with the old certificates is down, which does not count as a
+            // rejection.
             let refuses = member.talks_to(&old, patience).await.is_ok();
             Err((refuses, format!("{}: {why}", member.name)))
         });

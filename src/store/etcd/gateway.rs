@@ -1,5 +1,5 @@
-//! What is said to the JSON gateway of etcd 3.4, 3.5 and 3.6, and what it answers: keys and values in base64, numbers of
-//! 64 bits as texts, fields with their default left out.
+//! The requests and responses of the JSON gateway of etcd 3.4, 3.5 and 3.6. Keys and values are base64,
+//! 64-bit numbers are strings, and fields with default values are omitted.
 
 use hyper::body::Bytes;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -8,39 +8,45 @@ use woodward_engine::cluster::{Condition, Transaction, Value, Write};
 
 use crate::store::codec::{self, Prefix};
 
-/// From where revisions are counted. etcd that was restored counts anew from where its backup was; what a person has let count
-/// again goes on from beyond all that was seen before, by so much that is added to each of etcd's own revisions.
+/// The offset that is added to etcd's own revisions.
+///
+/// A restored etcd continues from the revision of its backup. Once an operator has confirmed the restore,
+/// this offset lifts its revisions above all that were seen before.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Base {
-    /// What is added.
+    /// The number that is added to each of etcd's revisions.
     pub add: u64,
-    /// etcd's own revision at which that was written; 0: never.
+    /// etcd's own revision at which the offset was written, or 0 if it never was.
     pub at: u64,
 }
 
 impl Base {
-    /// A revision as it is known here.
+    /// Converts one of etcd's revisions to the revision that the cluster uses.
     pub fn count(self, own: u64) -> u64 {
         own.saturating_add(self.add)
     }
 
-    /// The same as etcd has it; 0 (there is none) stays so. `None`: etcd cannot have it.
+    /// Converts a cluster revision to etcd's own. 0, which stands for a missing key, stays 0. Returns `None`
+    /// for a revision from before the offset.
     pub fn own(self, revision: u64) -> Option<u64> {
         if revision == 0 { Some(0) } else { revision.checked_sub(self.add).filter(|own| *own > 0) }
     }
 }
 
-/// What stands in etcd of it.
+/// The revision offset as it is stored in etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counts {
-    /// What is added to its revisions.
+    /// The number that is added to each of etcd's revisions.
     pub add: u64,
-    /// Of which etcd cluster a person has said that it counts.
+    /// The ID of the etcd cluster that the operator confirmed.
     pub cluster: u64,
 }
 
-/// A transaction. One without writes reads something, or it would not be asked of all members. It is refused if the store
-/// counts from elsewhere by now. `None`: it names a revision that cannot be.
+/// Builds a transaction request, which etcd refuses if the revision offset has changed. Returns `None` if a
+/// condition names an impossible revision.
+///
+/// A transaction without writes gets a read, because etcd would otherwise answer it without consulting the
+/// other members.
 pub fn transaction(prefix: &Prefix, base: Base, transaction: &Transaction) -> Option<Bytes> {
     encoded_transaction(prefix, base, transaction, codec::value)
 }
@@ -84,7 +90,8 @@ pub fn encoded_transaction(
     Some(json!({ "compare": compare, "success": success, "failure": [looked] }).to_string().into())
 }
 
-/// Lets it count from there, if nobody else has said so since revision `at`.
+/// Builds a request that stores a new revision offset, unless the offset has been changed since revision
+/// `at`.
 pub fn count(prefix: &Prefix, counts: Counts, at: u64) -> Bytes {
     let key = base64(prefix.base().as_bytes());
     let value = serde_json::to_string(&counts).unwrap_or_default();
@@ -96,31 +103,32 @@ pub fn count(prefix: &Prefix, counts: Counts, at: u64) -> Bytes {
     .into()
 }
 
-/// From where it counts.
+/// Builds a request that reads the revision offset.
 pub fn counts(prefix: &Prefix) -> Bytes {
     json!({ "key": base64(prefix.base().as_bytes()) }).to_string().into()
 }
 
-/// Who it is, asked of a member alone: a question that whoever may use the register may ask.
+/// Builds a request that a member answers by itself, to learn its IDs. Any user with access to the cluster
+/// state may send it.
 pub fn who(prefix: &Prefix) -> Bytes {
     json!({ "key": base64(prefix.base().as_bytes()), "count_only": true, "serializable": true })
         .to_string()
         .into()
 }
 
-/// All keys of a cluster.
+/// Builds a request that reads all keys of a cluster.
 pub fn range(prefix: &Prefix) -> Bytes {
     json!({ "key": base64(prefix.first().as_bytes()), "range_end": base64(prefix.behind().as_bytes()) })
         .to_string()
         .into()
 }
 
-/// No key, only where the store is.
+/// Builds a request that returns only the current revision.
 pub fn revision(prefix: &Prefix) -> Bytes {
     json!({ "key": base64(prefix.first().as_bytes()), "count_only": true }).to_string().into()
 }
 
-/// All changes from a revision on.
+/// Builds a request that watches all changes from the revision `from` on.
 pub fn watch(prefix: &Prefix, from: u64) -> Bytes {
     json!({ "create_request": {
         "key": base64(prefix.first().as_bytes()),
@@ -132,17 +140,17 @@ pub fn watch(prefix: &Prefix, from: u64) -> Bytes {
     .into()
 }
 
-/// A login.
+/// Builds a login request.
 pub fn login(name: &str, password: &str) -> Bytes {
     json!({ "name": name, "password": password }).to_string().into()
 }
 
-/// Let that member lead.
+/// Builds a request that transfers the leadership to `member`.
 pub fn lead(member: u64) -> Bytes {
     json!({ "targetID": member.to_string() }).to_string().into()
 }
 
-/// Who answers, and when.
+/// The response header, which identifies the member and its current revision.
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Header {
@@ -156,26 +164,28 @@ pub struct Header {
     pub raft_term: u64,
 }
 
-/// Where a member is asked for its state. Some releases tell it to administrators only (3.4.42 to 3.4.45, 3.5.28 to 3.5.31, 3.6.0
-/// to 3.6.11).
+/// The status endpoint. Some releases restrict it to administrators (3.4.42 to 3.4.45, 3.5.28 to 3.5.31,
+/// 3.6.0 to 3.6.11).
 pub const STATUS: &str = "/v3/maintenance/status";
-/// Where keys are read.
+/// The endpoint for reading keys.
 pub const RANGE: &str = "/v3/kv/range";
-/// Where transactions go.
+/// The endpoint for transactions.
 pub const TXN: &str = "/v3/kv/txn";
 
-/// Whether etcd says by these words that it has no room left.
+/// Returns whether this error message means that etcd has reached its quota.
 pub fn is_full(words: &str) -> bool {
     words.contains("database space exceeded")
 }
 
-/// Whether etcd says by these words that it does not let this side in, or not to its register.
+/// Returns whether this error message means that etcd rejects the login or denies access to the cluster
+/// state.
 pub fn is_locked(words: &str) -> bool {
     let refusals = ["cannot log in", "permission denied"];
     refusals.iter().chain(&LOGIN).any(|refusal| words.contains(refusal))
 }
 
-/// What every answer has, but that to a change of the leader.
+/// Gives access to a response's header. A response that returns `None` is exempt from the check of the
+/// cluster ID.
 pub trait Headed {
     fn header(&self) -> Option<&Header>;
 }
@@ -198,15 +208,15 @@ macro_rules! answers {
 }
 
 answers! {
-    /// To a transaction.
+    /// The response to a transaction.
     Transacted { succeeded: bool }
-    /// To a range.
+    /// The response to a range request.
     Ranged { kvs: Vec<Entry> }
-    /// To a login.
+    /// The response to a login.
     LoggedIn { token: String }
-    /// To a question for its state.
+    /// The response to a status query.
     Status { #[serde(deserialize_with = "number")] leader: u64 }
-    /// To a watch, one of many.
+    /// One of the responses in a watch stream.
     Batch {
         events: Vec<Change>,
         canceled: bool,
@@ -216,7 +226,7 @@ answers! {
     }
 }
 
-/// An answer that is read whoever gives it.
+/// A response whose cluster ID is not checked.
 #[derive(Debug, Default, Deserialize)]
 #[serde(transparent)]
 pub struct Anybody<T>(pub T);
@@ -227,7 +237,7 @@ impl<T> Headed for Anybody<T> {
     }
 }
 
-/// To a change of the leader.
+/// The response to a leadership transfer.
 #[derive(Debug, Deserialize)]
 pub struct Led {}
 
@@ -237,7 +247,7 @@ impl Headed for Led {
     }
 }
 
-/// A key with its value.
+/// A key with its value and the revision of its last write.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Entry {
@@ -249,7 +259,7 @@ pub struct Entry {
     pub mod_revision: u64,
 }
 
-/// One change of a key; `PUT` is left out.
+/// One change of a key. etcd omits the type if it is `PUT`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Change {
@@ -258,7 +268,7 @@ pub struct Change {
     pub kv: Entry,
 }
 
-/// What a change is.
+/// The type of a change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum Kind {
@@ -267,7 +277,7 @@ pub enum Kind {
     Delete,
 }
 
-/// One line of a watch.
+/// One line of a watch stream.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Line {
@@ -275,7 +285,7 @@ pub struct Line {
     pub error: Option<Problem>,
 }
 
-/// Its words when it refuses; `code` is that of gRPC.
+/// An error response from etcd. `code` is a gRPC status code.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct Problem {
@@ -284,8 +294,8 @@ pub struct Problem {
     pub message: String,
 }
 
-/// What releases say to a login that they do not take any more: its time is over, or somebody has changed users or roles. The
-/// last one is said to whoever shows none, since logins were switched on.
+/// The messages with which etcd releases reject an auth token that has expired or predates a change of users
+/// or roles. The last one is for a client without a token after authentication was enabled.
 const LOGIN: [&str; 4] = [
     "invalid auth token",
     "revision in header is old",
@@ -294,9 +304,9 @@ const LOGIN: [&str; 4] = [
 ];
 
 impl Problem {
-    /// Reads what came with another status than success.
+    /// Parses the body of a response whose HTTP status is not success.
     pub fn read(body: &[u8]) -> Option<Problem> {
-        // 3.4 says the same under `error` and `message`.
+        // etcd 3.4 sends the same text as both `error` and `message`.
         #[derive(Deserialize)]
         struct ErrorBody {
             #[serde(default)]
@@ -308,27 +318,29 @@ impl Problem {
         Some(Problem { code: answer.code, message: answer.message.or(answer.error)? })
     }
 
-    /// The login is over, or permissions have changed since: another login may help, and nothing was done.
+    /// Returns whether the auth token is stale. The request was not applied, and a new login may help.
     pub fn is_login(&self) -> bool {
         self.code == 16 || LOGIN.iter().any(|words| self.message.contains(words))
     }
 
-    /// The store has no logins at all.
+    /// Returns whether etcd has authentication disabled.
     pub fn is_open(&self) -> bool {
         self.message.contains("authentication is not enabled")
     }
 
-    /// Nothing was done, for certain: wrong question (3), permission (7), no room (8), login (16).
+    /// Returns whether the request was certainly not applied: invalid argument (3), permission denied (7),
+    /// quota exceeded (8) or unauthenticated (16).
     pub fn is_definite(&self) -> bool {
         matches!(self.code, 3 | 7 | 8 | 16) || self.is_login()
     }
 
-    /// It cannot answer just now (4: too late, 14: no leader, it is being stopped), rather than will not.
+    /// Returns whether the error is temporary: deadline exceeded (4), or unavailable (14) because there is no
+    /// leader or etcd is stopping.
     pub fn is_passing(&self) -> bool {
         matches!(self.code, 4 | 14)
     }
 
-    /// Its words, and what helps where that is known.
+    /// Returns etcd's message, with advice if a remedy is known.
     pub fn describe(&self) -> String {
         let words = self.message.strip_prefix("etcdserver: ").unwrap_or(&self.message);
         let words: String = words.chars().take(300).flat_map(char::escape_debug).collect();
@@ -347,7 +359,7 @@ impl Problem {
     }
 }
 
-/// A number that may stand as a text.
+/// Deserializes a number that may be written as a string.
 fn number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]
@@ -368,7 +380,7 @@ fn bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error
 
 const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 
-/// RFC 4648, section 4.
+/// Encodes `bytes` as base64 (RFC 4648, section 4).
 pub fn base64(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4);
     for three in bytes.chunks(3) {

@@ -1,8 +1,9 @@
-//! One member of etcd: its addresses, its connections, its login, and what is known of it.
+//! One etcd member: its addresses, connections, login and last known state.
 //!
-//! A question takes a connection that is idle, or makes one, and gives it back when the whole answer has come; a connection
-//! on which anything else happened is thrown away. Beats have connections of their own. Addresses are looked up once, and
-//! again behind the back of whoever asks when none of them can be reached any more.
+//! A request takes an idle connection or opens a new one, and returns it to the pool once the whole response
+//! has arrived. After anything else, the connection is discarded. Heartbeats have their own connections.
+//!
+//! The host name is resolved once, and again in the background when none of its addresses can be reached.
 
 use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
@@ -25,14 +26,15 @@ use crate::store::http::{self, Connection, Place};
 use crate::store::tls::Tls;
 use crate::store::{Seat, StoreError};
 
-/// After a login that was refused, or a name that nobody knows, it is not tried again for so long.
+/// The delay before a refused login or a name lookup is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
-/// A login takes the store a tenth of a second of work as it comes, and a busy one seconds.
+/// The timeout for a login. With default settings a login costs etcd about 0.1 s of work, and a busy etcd
+/// takes seconds.
 pub(super) const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// More idle connections of one kind are not kept.
+/// The maximum number of idle connections in each pool.
 const MAX_IDLE: usize = 2;
 
-/// By when a question must have got so far.
+/// The deadlines for the two stages of a request.
 #[derive(Clone, Copy, Debug)]
 struct Times {
     connected: Instant,
@@ -45,25 +47,26 @@ impl Times {
     }
 }
 
-/// What a question is about: each kind has connections of its own.
+/// The kind of a request, which selects the connection pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lane {
-    /// A beat.
+    /// A heartbeat.
     Beat,
-    /// Anything else.
+    /// Any other request to the known etcd cluster.
     Call,
-    /// A question to whoever is there: nothing is written by it, and its connection is not used again.
+    /// A request to whichever etcd is at the address. It uses a new connection, whose cluster ID is not
+    /// checked and which is not reused.
     Look,
 }
 
-/// Why a member gave no answer that counts.
+/// The reason why a request to a member failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Fault {
-    /// It may have done what it was asked. `false`: certainly not.
+    /// Whether the member may have applied the request. If false, it certainly did not.
     pub perhaps: bool,
-    /// It answered, and refused.
+    /// Whether the member responded with a refusal, as opposed to being unreachable.
     pub refused: bool,
-    /// What happened, in words.
+    /// A description of the failure.
     pub why: String,
 }
 
@@ -76,12 +79,13 @@ impl Fault {
         Fault { perhaps, refused: true, why: why.into() }
     }
 
-    /// A member that is away is so in several ways by turns, which is one piece of news.
+    /// Returns whether this fault is worth logging after `before`. An unreachable member alternates between
+    /// several errors, which count as one.
     pub(super) fn is_news_after(&self, before: Option<&Fault>) -> bool {
         before.is_none_or(|before| before.refused != self.refused || (self.refused && before.why != self.why))
     }
 
-    /// For whoever reads.
+    /// Converts the fault into the error that the caller sees.
     pub(super) fn error(self, member: &Member) -> StoreError {
         let (member, why) = (member.name.clone(), self.why);
         if self.refused { StoreError::Refused { member, why } } else { StoreError::Away { member, why } }
@@ -90,52 +94,52 @@ impl Fault {
 
 #[derive(Debug)]
 pub(super) struct Member {
-    /// As the settings name it.
+    /// The member's address, as given in the settings.
     pub name: String,
     place: Place,
     common: Arc<Common>,
     known: Mutex<Known>,
     beats: Mutex<Vec<Connection>>,
     calls: Mutex<Vec<Connection>>,
-    /// Its place is a number: there is nothing to look up.
+    /// Whether the host is an IP address, which needs no lookup.
     numeric: bool,
-    /// A look-up has ended.
+    /// Notified when a name lookup has finished.
     looked: Notify,
-    /// Held by whoever logs in.
+    /// Held during a login.
     login: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[derive(Debug, Default)]
 struct Known {
     addresses: Vec<SocketAddr>,
-    /// At none of them did anybody answer when it was last tried.
+    /// Whether the last attempt to connect failed on all addresses.
     unreachable: bool,
-    /// A look-up is under way.
+    /// Whether a name lookup is in progress.
     looking: bool,
-    /// Not to be looked up before.
+    /// The earliest time for the next lookup.
     look_again: Option<Instant>,
-    /// Why the last look-up failed.
+    /// The error of the last lookup, if it failed.
     no_address: Option<String>,
     token: Option<Arc<str>>,
     no_login: Option<NoLogin>,
-    /// The last question was answered in time.
+    /// Whether the last request was answered in time.
     good: bool,
     fault: Option<Fault>,
     id: Option<u64>,
     leads: bool,
 }
 
-/// A login that was refused.
+/// A login that etcd refused.
 #[derive(Clone)]
 struct NoLogin {
     why: String,
-    /// The same is not tried before.
+    /// The earliest time to retry with the same password.
     again: Instant,
     password: Arc<String>,
 }
 
 impl std::fmt::Debug for NoLogin {
-    /// Without the password.
+    /// Omits the password.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.why)
     }
@@ -162,12 +166,12 @@ impl Member {
         }
     }
 
-    /// The last question was answered, and in time.
+    /// Returns whether the last request was answered in time.
     pub(super) fn is_good(&self) -> bool {
         lock(&self.known).good
     }
 
-    /// It keeps somebody waiting.
+    /// Marks the member as unhealthy because a request is taking too long.
     pub(super) fn is_slow(&self) {
         lock(&self.known).good = false;
     }
@@ -181,7 +185,7 @@ impl Member {
         }
     }
 
-    /// Its number in the cluster, if it has ever answered.
+    /// Returns the member's ID, if it has ever responded.
     pub(super) fn id(&self) -> Option<u64> {
         lock(&self.known).id
     }
@@ -191,13 +195,15 @@ impl Member {
         known.leads = leader != 0 && known.id == Some(leader);
     }
 
-    /// It is asked by https.
+    /// Returns whether the member is contacted over https.
     pub(super) fn is_secure(&self) -> bool {
         self.place.secure
     }
 
-    /// Remembers what it did, and tells what is new. A full store answers everything but what is to be written, and one that refuses a
-    /// login tells its state to everybody: such an answer does not mean that it can be used again.
+    /// Records the result of a request, and logs a change of the member's health.
+    ///
+    /// Some successes do not clear a fault: a full etcd answers everything except writes, and one that
+    /// refuses the login still answers status queries.
     fn note(&self, path: &str, fault: Option<&Fault>) {
         if fault.is_some() {
             self.common.credentials.doubt();
@@ -224,8 +230,8 @@ impl Member {
         }
     }
 
-    /// Which cluster it is of, and its number there. Whoever is no administrator is not told the state of some releases, and
-    /// reads where the register is instead.
+    /// Returns a header with the member's cluster ID and member ID. Some releases show their status only to
+    /// administrators, so a refusal falls back to a range request.
     pub(super) async fn who(self: &Arc<Self>, until: Instant) -> Result<Header, Fault> {
         let state = self.asked::<Anybody<Status>>(Lane::Look, STATUS, "{}".into(), until).await;
         let header = match state {
@@ -248,7 +254,7 @@ impl Member {
         header
     }
 
-    /// Whether it talks to those who show these certificates; else why not.
+    /// Checks whether the member accepts a client with these certificates.
     pub(super) async fn talks_to(self: &Arc<Self>, tls: &Tls, patience: Duration) -> Result<(), String> {
         let until = Instant::now() + patience;
         let asked = async {
@@ -258,7 +264,8 @@ impl Member {
             let (head, incoming) = response.map_err(|miss| miss.why)?.into_parts();
             let body = http::whole(incoming).await?;
             match refusal(head.status, &body) {
-                // etcd asks for a login only those whom it has let in.
+                // An error from etcd itself, such as a demand to log in, shows that the certificates were
+                // accepted.
                 Refusal::Fault(fault) if head.status != StatusCode::OK => Err(fault.why),
                 _ => Ok(()),
             }
@@ -266,12 +273,13 @@ impl Member {
         timeout_at(until, asked).await.unwrap_or_else(|_| Err("the request timed out".to_owned()))
     }
 
-    /// Who leads, as far as it knows and tells.
+    /// Queries the member's status, which includes the leader.
     pub(super) async fn state(self: &Arc<Self>, until: Instant) -> Result<Status, Fault> {
         self.asked(Lane::Call, STATUS, "{}".into(), until).await
     }
 
-    /// Returns when it does not even say who it is: whoever waits for it to do something waits in vain.
+    /// Returns once the member fails to answer even a status query, so that waiting for its response is
+    /// pointless.
     pub(super) async fn gone(self: &Arc<Self>, patience: Duration) {
         loop {
             tokio::time::sleep(patience).await;
@@ -283,7 +291,7 @@ impl Member {
         }
     }
 
-    /// Asks it one thing; whatever comes of it is known by `until`.
+    /// Sends one request and records the result. Returns no later than `until`.
     pub(super) async fn ask<T: DeserializeOwned + Headed>(
         self: &Arc<Self>,
         lane: Lane,
@@ -296,6 +304,7 @@ impl Member {
         answer
     }
 
+    /// Sends one request with the auth token, and logs in again once if the token is stale.
     async fn asked<T: DeserializeOwned + Headed>(
         self: &Arc<Self>,
         lane: Lane,
@@ -315,7 +324,7 @@ impl Member {
         Err(Fault::refused(false, "it rejects the token that it issued"))
     }
 
-    /// One question with all of its answer.
+    /// Sends one request and reads the whole response.
     async fn told<T: DeserializeOwned + Headed>(
         self: &Arc<Self>,
         lane: Lane,
@@ -331,7 +340,7 @@ impl Member {
             Ok(Err(why)) => return Err(Refusal::Fault(Fault::away(true, why))),
             Err(_) => return Err(Refusal::Fault(Fault::away(true, "the response is incomplete"))),
         };
-        // The last bytes may be here before the connection knows that it is free.
+        // The last bytes may arrive before the connection is ready for reuse.
         let free = timeout_at(until, connection.ready()).await.is_ok_and(|ready| ready);
         let answer = if status == StatusCode::OK {
             let answer: T =
@@ -344,19 +353,19 @@ impl Member {
         } else {
             Err(refusal(status, &body))
         };
-        // One to a member of another cluster is never used again.
+        // A connection to a member of another cluster has been dropped by the early return above.
         if free {
             self.give_back(lane, connection);
         }
         answer
     }
 
-    /// Another login may help, and there is one.
+    /// Returns whether a new login may fix the error, and a user is configured.
     fn may_log_in(&self, problem: &Problem) -> bool {
         self.common.credentials.login.is_some() && problem.is_login()
     }
 
-    /// One question with the head of its answer, on an idle connection or a new one.
+    /// Sends one request on an idle or new connection, and returns when the response head has arrived.
     async fn sent(
         self: &Arc<Self>,
         lane: Lane,
@@ -367,7 +376,7 @@ impl Member {
     ) -> Result<(Connection, StatusCode, Incoming), Refusal> {
         let until = times.answered;
         self.common.count(lane, path);
-        // Else a watch that is cut off from the others stays silent for ever.
+        // Without this header, a watch on a member that is cut off from the others would stay silent forever.
         let mut headers = vec![("grpc-metadata-hasleader", "true")];
         headers.extend(token.map(|token| ("authorization", token)));
         loop {
@@ -382,7 +391,7 @@ impl Member {
                     let (head, incoming) = response.into_parts();
                     return Ok((connection, head.status, incoming));
                 }
-                // It was closed while it was idle.
+                // The connection was closed while it was idle, so try the next one.
                 Ok(Err(miss)) if !miss.sent && !fresh => {}
                 Ok(Err(miss)) => return Err(Refusal::Fault(Fault::away(miss.sent, miss.why))),
                 Err(_) => return Err(Refusal::Fault(Fault::away(true, "the request timed out"))),
@@ -390,7 +399,7 @@ impl Member {
         }
     }
 
-    /// A stream of answers, on a connection of its own; `within`: for the head.
+    /// Opens a response stream on a connection of its own. `within` is the timeout for the response head.
     pub(super) async fn stream(
         self: &Arc<Self>,
         path: &str,
@@ -425,8 +434,8 @@ impl Member {
         Err(Fault::refused(false, "it rejects the token that it issued"))
     }
 
-    /// What to show with each question, if there are logins here. One that is slower than the question it is for goes on, and is
-    /// there for the next one.
+    /// Returns the auth token, logging in if necessary, or `None` if no login is needed. A login that
+    /// outlasts `until` continues in the background, so the next request can use its token.
     async fn token(self: &Arc<Self>, until: Instant) -> Result<Option<Arc<str>>, Fault> {
         let Some(login) = &self.common.credentials.login else { return Ok(None) };
         let late = || Fault::away(false, "the login timed out");
@@ -452,12 +461,13 @@ impl Member {
         timeout_at(until, login).await.map_err(|_| late())?.unwrap_or_else(|_| Err(late()))
     }
 
-    /// Logs in, and remembers what came of it. An address where nobody is must not hold up the next question.
+    /// Logs in and records the result. The deadline `connected` keeps a dead address from delaying the next
+    /// request.
     async fn log_in(self: &Arc<Self>, login: &Login, connected: Instant) -> Result<Option<Arc<str>>, Fault> {
         let (mut password, before) = login.passwords().await;
         let mut answer = self.logged_in(&login.name, &password, connected).await;
         if let (Err(Fault { refused: true, .. }), Some(before)) = (&answer, before) {
-            // Somebody is there.
+            // The member has just responded, so it gets the full login timeout.
             let other = self.logged_in(&login.name, &before, Instant::now() + LOGIN_TIMEOUT).await;
             if other.is_ok() {
                 (password, answer) = (before, other);
@@ -481,7 +491,7 @@ impl Member {
         answer
     }
 
-    /// One login. `None`: the store asks nobody for one.
+    /// Sends one login request. Returns `None` if etcd has authentication disabled.
     async fn logged_in(
         self: &Arc<Self>,
         name: &str,
@@ -509,7 +519,7 @@ impl Member {
         }
     }
 
-    /// A token that is not taken any more; another one may have come meanwhile.
+    /// Discards a token that etcd has rejected, unless a newer one has replaced it in the meantime.
     fn forget(&self, token: Option<&Arc<str>>) {
         let mut known = lock(&self.known);
         if known.token.as_ref().filter(|known| !known.is_empty()) == token {
@@ -517,12 +527,12 @@ impl Member {
         }
     }
 
-    /// Log in anew before the next question.
+    /// Forces a new login before the next request.
     pub(super) fn forget_login(&self) {
         lock(&self.known).token = None;
     }
 
-    /// It is of another cluster by now, and that one counts: no connection from before is used again.
+    /// Closes the idle connections, because the member now belongs to a new, confirmed etcd cluster.
     pub(super) fn begin_anew(&self) {
         lock(&self.beats).clear();
         lock(&self.calls).clear();
@@ -550,20 +560,22 @@ impl Member {
         }
     }
 
-    /// A new connection to a member of the right cluster, at whichever of its addresses takes one.
+    /// Opens a new connection, and checks that the member belongs to the expected etcd cluster.
     async fn connected(self: &Arc<Self>, lane: Lane, until: Instant) -> Result<Connection, Fault> {
         let mut connection = self.connection(until).await.map_err(|why| Fault::away(false, why))?;
         if lane == Lane::Look || self.common.cluster().is_none() {
             return Ok(connection);
         }
-        // Before anything is written: it may be another etcd than the last time.
+        // The cluster ID is checked before anything is written, because another etcd may now be at this
+        // address.
         self.common.count(Lane::Call, STATUS);
         let token = lock(&self.known).token.clone().filter(|token| !token.is_empty());
         let headers: Vec<_> = token.as_deref().map(|token| ("authorization", token)).into_iter().collect();
         let asked = async {
             for (path, body) in [(STATUS, Bytes::from("{}")), (RANGE, self.common.who.clone())] {
                 let mut response = connection.post(&self.place, path, &headers, body.clone()).await;
-                // Some that refuse the first close with that, which may be heard only now.
+                // Some releases close the connection when they refuse the status query, which may become
+                // apparent only now.
                 if response.is_err() && path == RANGE {
                     connection = self.connection(until).await.map_err(|why| Fault::away(false, why))?;
                     response = connection.post(&self.place, path, &headers, body).await;
@@ -571,13 +583,14 @@ impl Member {
                 let (head, incoming) = response.map_err(|miss| Fault::away(false, miss.why))?.into_parts();
                 let body = http::whole(incoming).await.map_err(|why| Fault::away(false, why))?;
                 if head.status == StatusCode::OK {
-                    // Both begin with who answers.
+                    // Both responses have a header.
                     let answer: Ranged =
                         serde_json::from_slice(&body).map_err(|error| nonsense(false, &error))?;
                     return self.common.check(&answer.header).map_err(|why| Fault::refused(false, why));
                 }
             }
-            // Who tells nothing to whoever is not logged in says in its answer which cluster it is of.
+            // This member answers nothing without a login. The response to the actual request will show its
+            // cluster ID.
             Ok(())
         };
         timeout_at(until, asked)
@@ -619,7 +632,7 @@ impl Member {
         Err(why)
     }
 
-    /// Where it is, as far as is known. Only who asks when nothing is known waits for the name server.
+    /// Returns the member's known addresses. It waits for the name server only if no address is known.
     async fn addresses(self: &Arc<Self>, until: Instant) -> Result<Vec<SocketAddr>, String> {
         loop {
             let mut looked = pin!(self.looked.notified());
@@ -642,7 +655,8 @@ impl Member {
         }
     }
 
-    /// Looks its name up behind everybody's back, if nothing is known or nobody answers at what is known, and not too often.
+    /// Resolves the host name in the background if no address is known or reachable. Lookups are
+    /// rate-limited.
     fn look_up(self: &Arc<Self>) {
         {
             let mut known = lock(&self.known);
@@ -675,7 +689,7 @@ impl Member {
     }
 }
 
-/// An answer that is none: its own words, or something that happened.
+/// A failed request: either an error response from etcd, or any other fault.
 enum Refusal {
     Problem(Problem),
     Fault(Fault),
@@ -709,8 +723,8 @@ fn refusal(status: StatusCode, body: &[u8]) -> Refusal {
     }
 }
 
-/// What stands in an answer that is no JSON, with what helps where that is known: etcd's own door speaks so, and whatever stands
-/// before it.
+/// Formats the first line of a response that is not JSON, with advice if a remedy is known. Such responses
+/// come from etcd's HTTP server or from a proxy in front of it.
 fn plain(body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body);
     let Some(line) = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('<'))

@@ -1,22 +1,25 @@
-//! The register in etcd 3.4, 3.5 or 3.6, by its JSON gateway: no code made from its protocol's description, one connection
-//! like that of any browser. Five questions are all that is asked: transaction, range, watch, login, state.
+//! Stores the cluster state in etcd 3.4, 3.5 or 3.6, through its JSON gateway. This needs plain HTTP and no
+//! generated gRPC code. The main requests are transaction, range, watch, login and status.
 //!
-//! | what | how |
+//! | operation | how it is sent |
 //! |---|---|
-//! | a beat | [`beats`]: hedged over the members, unknown after two beats |
-//! | any other transaction | one member, the one that was last good; the next one only if it was certainly not sent. If it falls silent, unknown |
-//! | reading everything | one member after the other |
-//! | a watch | [`watch`]: a stream from one member; another when it ends, or is silent though the store has changed |
-//! | one member | [`member`]: addresses, connections, login |
-//! | certificates and passwords that are renewed | [`credentials`] |
+//! | a heartbeat | [`beats`]: hedged across the members; the result is unknown after two intervals |
+//! | any other transaction | to the member that worked last; to the next only if it was certainly not sent |
+//! | reading the state | to one member after another |
+//! | a watch | [`watch`]: a stream from one member; from another if it ends or misses changes |
 //!
-//! Members are those of the settings, and no others: an etcd that tells of members at addresses nobody here can reach would
-//! be worse than none. **Which cluster it is** is settled by more than half of them saying the same number; from then on
-//! whoever says another is not believed, so that a member that was set up anew can give no node a register of its own.
+//! [`member`] manages the addresses, connections and login of one member. [`credentials`] handles rotated
+//! certificates and passwords.
 //!
-//! An etcd that was restored from a backup, or stands in place of another one, is older than what was seen. It counts again by one
-//! word of a person on one node ([`Store::raise`]): that is written into it ([`gateway::Counts`]), names the cluster, and is read by
-//! all others. Revisions are counted on from there, so that no fencing token is ever less than one before.
+//! Only the members in the settings are used, because etcd may advertise addresses that this host cannot
+//! reach. The **cluster ID** is fixed once more than half of the members report the same one. From then on,
+//! responses with another ID are rejected, so that a reinstalled member cannot give a node a separate cluster
+//! state.
+//!
+//! An etcd that was restored from a backup or replaced has lower revisions than the nodes have seen. It is
+//! used again once an operator confirms it on one node ([`Store::raise`]). The confirmation is stored in etcd
+//! with the cluster ID ([`gateway::StoredOffset`]), where the other nodes read it. It adds an offset to all
+//! revisions, so that fencing tokens never decrease.
 
 mod beats;
 mod credentials;
@@ -47,77 +50,79 @@ use super::http::Place;
 use super::tls::{self, TlsError};
 use super::{Later, Seat, Snapshot, Store, StoreError, Watched};
 
-/// What a person lets count again goes on by so much beyond what was seen on one node: more than others can have seen meanwhile.
+/// After a confirmed restore, revisions continue this far above the highest one that the confirming node has
+/// seen. No other node can be that far ahead.
 const REVISION_GAP: u64 = 1_000_000_000;
 
-/// A member that says nothing for so long may be gone; a busy one is not asked sooner.
+/// The shortest silence after which a member is probed for being dead. A busy member is not probed sooner.
 const MIN_SILENCE: Duration = Duration::from_millis(250);
 
-/// Where etcd listens unless it is told otherwise.
+/// etcd's default client port.
 const DEFAULT_PORT: u16 = 2379;
 
-/// What the settings say of a store.
+/// The settings for connecting to etcd.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Addresses of all members: `http://h1:2379`, `https://...`, `h1`.
+    /// The addresses of all members, like `http://h1:2379`, `https://...` or `h1`.
     pub members: Vec<String>,
-    /// Name of the cluster: its keys are below `/woodward/CLUSTER/`.
+    /// The name of the cluster. Its keys are below `/woodward/CLUSTER/`.
     pub cluster: Name,
-    /// The rhythm of this node; also the measure of patience.
+    /// This node's heartbeat interval, from which the timeouts are derived.
     pub beat: Duration,
-    /// Who logs in; `None`: nobody.
+    /// The etcd user, or `None` to connect without logging in.
     pub user: Option<User>,
-    /// For https; `None`: whom this system trusts, and no certificate is shown.
+    /// The certificates for https. With `None`, the system's CAs are trusted and no client certificate is
+    /// sent.
     pub tls: Option<tls::Files>,
 }
 
-/// A login.
+/// The credentials of an etcd user.
 #[derive(Clone)]
 pub struct User {
-    /// Name.
+    /// The user name.
     pub name: String,
-    /// Password.
+    /// The password.
     pub password: String,
 }
 
 impl std::fmt::Debug for User {
-    /// Without the password.
+    /// Omits the password.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("User").field("name", &self.name).finish_non_exhaustive()
     }
 }
 
-/// Why a store cannot even be tried.
+/// An error in the settings that prevents any connection attempt.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenError {
-    /// Nobody is named.
+    /// No member is configured.
     #[error("cannot use etcd: no member is configured")]
     Nobody,
-    /// A member is no address.
+    /// A member's address is invalid.
     #[error("cannot use {member} as a member of etcd: {why}")]
     Member {
-        /// As it was written.
+        /// The address as it was given.
         member: String,
-        /// What is wrong.
+        /// What is wrong with the address.
         why: String,
     },
-    /// Certificates.
+    /// The certificates cannot be loaded.
     #[error(transparent)]
     Tls(#[from] TlsError),
 }
 
-/// How much was asked since this handle was opened.
+/// The number of requests that have been sent since the store was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Asked {
-    /// Beats, each time one was sent to a member.
+    /// Heartbeats, counted once for each member that they were sent to.
     pub beats: u64,
-    /// Other transactions.
+    /// Transactions other than heartbeats.
     pub transactions: u64,
-    /// All else: reading, watching, logins, questions for the state.
+    /// All other requests: reads, watches, logins and status queries.
     pub others: u64,
 }
 
-/// A store in etcd. Cheap to clone; the last clone closes all connections.
+/// A store in etcd. Cheap to clone; dropping the last clone closes all connections.
 #[derive(Clone, Debug)]
 pub struct Etcd(Arc<Shared>);
 
@@ -127,30 +132,30 @@ struct Shared {
     common: Arc<Common>,
     prefix: Prefix,
     beat: arc_swap::ArcSwap<Duration>,
-    /// Which member was last good for something that is no beat.
+    /// The index of the member that last answered a request other than a heartbeat.
     last: AtomicUsize,
-    /// Whose turn it is to be asked first for a beat.
+    /// A counter that rotates heartbeats among the members.
     turn: AtomicUsize,
-    /// Where the store's leader is is being asked.
+    /// Whether a query for etcd's leader is in progress.
     asking: AtomicBool,
-    /// Of which of the store's terms the leader is known.
+    /// The Raft term for which the leader is known.
     led: AtomicU64,
     notes: notes::Notes,
 }
 
-/// What all members share.
+/// The state that all members share.
 #[derive(Debug)]
 struct Common {
     credentials: Credentials,
-    /// Which cluster it is, once that is settled; else 0.
+    /// The etcd cluster ID, or 0 until it has been determined.
     cluster: AtomicU64,
-    /// From where its revisions are counted, once that was read.
+    /// The revision offset, once it has been read.
     base: Mutex<Option<Base>>,
-    /// A question to a member which cluster it is of.
+    /// The body of a range request whose response shows a member's cluster ID.
     who: hyper::body::Bytes,
-    /// The greatest revision that was answered to a transaction of this side.
+    /// The highest revision that a transaction of this client has returned.
     written: AtomicU64,
-    /// The store's own term as of the last answer; a new one may have a new leader.
+    /// The Raft term in the latest response. A new term may have a new leader.
     raft: AtomicU64,
     beats: AtomicU64,
     transactions: AtomicU64,
@@ -170,7 +175,7 @@ impl Common {
         *self.base.lock().unwrap_or_else(PoisonError::into_inner) = Some(base);
     }
 
-    /// Whether an answer may be believed; else why not.
+    /// Checks that a response comes from the expected etcd cluster, and records its Raft term.
     fn check(&self, header: &Header) -> Result<(), String> {
         self.raft.fetch_max(header.raft_term, Ordering::Relaxed);
         match self.cluster() {
@@ -193,13 +198,14 @@ impl Common {
 }
 
 impl Etcd {
-    /// Gets everything ready; nothing is asked yet, so that a store that is away is no error here. To be called within a
-    /// runtime of tokio.
+    /// Creates the client without sending a request, so an unreachable etcd is not an error here. Must be
+    /// called within a tokio runtime.
     pub fn open(settings: Settings) -> Result<Etcd, OpenError> {
         Etcd::open_with_password_file(settings, None)
     }
 
-    /// The same where the user's password is renewed in the first line of a file.
+    /// Like [`Etcd::open`], but rereads the user's password from the first line of `password_file` when that
+    /// file changes.
     pub fn open_with_password_file(
         settings: Settings,
         password_file: Option<PathBuf>,
@@ -253,7 +259,7 @@ impl Etcd {
         })))
     }
 
-    /// How much was asked so far.
+    /// Returns the number of requests that have been sent so far.
     pub fn asked(&self) -> Asked {
         let Common { beats, transactions, others, .. } = &*self.0.common;
         let now = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
@@ -267,13 +273,14 @@ impl Shared {
         **self.beat.load()
     }
 
-    /// Anything but a beat that has no answer by then has none. Four beats, but never so short that a slow disk is taken for a dead
-    /// member, nor so long that a takeover waits for one.
+    /// Returns the timeout for requests other than heartbeats. It is four heartbeat intervals, but never so
+    /// short that a slow disk looks like a dead member, or so long that a takeover has to wait for one.
     fn patience(&self) -> Duration {
         (self.beat() * 4).clamp(Duration::from_secs(1), Duration::from_secs(10))
     }
 
-    /// All members, the one that was last good first, then others that are.
+    /// Returns all members with their indices: the healthy ones first, and among those the one that answered
+    /// last.
     fn by_merit(&self) -> Vec<(usize, Arc<Member>)> {
         let last = self.last.load(Ordering::Relaxed);
         let mut all: Vec<_> = self.members.iter().cloned().enumerate().collect();
@@ -281,12 +288,12 @@ impl Shared {
         all
     }
 
-    /// Settles which cluster this is and from where it counts, unless that is settled.
+    /// Determines the etcd cluster ID and the revision offset, unless they are already known.
     async fn settled(self: &Arc<Self>) -> Result<(), StoreError> {
         credentials::look(self);
         if self.common.cluster().is_none() {
             let (cluster, _) = self.majority().await?;
-            // Whoever else has settled it meanwhile has asked the same members.
+            // If another task has set the ID in the meantime, it has queried the same members.
             let settled = &self.common.cluster;
             if settled.compare_exchange(0, cluster, Ordering::AcqRel, Ordering::Acquire).is_ok() {
                 tracing::info!("using the etcd cluster {cluster:x}");
@@ -299,7 +306,8 @@ impl Shared {
         Ok(())
     }
 
-    /// From where revisions are counted, as an answer has it, and of which cluster that was said.
+    /// Extracts the revision offset from a response, with the ID of the etcd cluster for which it was
+    /// confirmed.
     fn base_in(&self, answer: &Ranged) -> (Base, Option<u64>) {
         let key = self.prefix.base();
         let Some(entry) = answer.kvs.iter().find(|entry| entry.key == key.as_bytes()) else {
@@ -314,7 +322,7 @@ impl Shared {
         }
     }
 
-    /// The cluster that more than half of the members say they are of, and these.
+    /// Returns the cluster ID that more than half of the members report, and those members.
     async fn majority(self: &Arc<Self>) -> Result<(u64, Vec<Arc<Member>>), StoreError> {
         let until = Instant::now() + self.patience();
         let mut asked = JoinSet::new();
@@ -358,7 +366,7 @@ impl Shared {
         })
     }
 
-    /// Asks who leads if the store's term is another one than when it was last known, behind everybody's back.
+    /// Finds etcd's leader in the background, if the Raft term has changed since the leader was last known.
     fn look_for_leader(self: &Arc<Self>) {
         let term = self.common.raft.load(Ordering::Relaxed);
         if term <= self.led.load(Ordering::Relaxed) || self.asking.swap(true, Ordering::AcqRel) {
@@ -389,14 +397,15 @@ impl Shared {
                 }
                 this.led.fetch_max(newest.header.raft_term, Ordering::Relaxed);
             } else if secret {
-                // Asked again it would tell no more.
+                // All members refuse the status query, so repeating it in this term is pointless.
                 this.led.fetch_max(term, Ordering::Relaxed);
             }
             this.asking.store(false, Ordering::Release);
         });
     }
 
-    /// A transaction, through one member, or, if it was certainly not sent, through another.
+    /// Sends a transaction to one member. It tries another member only if the transaction was certainly not
+    /// applied.
     async fn commit(self: &Arc<Self>, transaction: &Transaction, note: &serde_json::Value) -> Answer {
         if self.settled().await.is_err() {
             return Answer::Unknown;
@@ -411,7 +420,8 @@ impl Shared {
             let answer = tokio::select! {
                 biased;
                 answer = member.ask::<Transacted>(Lane::Call, gateway::TXN, body.clone(), until) => answer,
-                // Its host has just lost its power: a takeover must not wait for that.
+                // The member's host may have just lost power, and a takeover must not wait for the full
+                // timeout.
                 () = member.gone((self.beat() / 2).max(MIN_SILENCE)) => return Answer::Unknown,
             };
             match answer {
@@ -436,7 +446,8 @@ impl Shared {
         Answer::Done(base.count(revision))
     }
 
-    /// A range, which may be asked again and again: of one member after the other.
+    /// Sends a range request once the cluster is identified. Reads are safe to repeat, so each member is
+    /// tried in turn.
     async fn range(self: &Arc<Self>, body: hyper::body::Bytes) -> Result<Ranged, StoreError> {
         self.settled().await?;
         self.asked(body).await
@@ -456,14 +467,14 @@ impl Shared {
             }
         }
         Err(last
-            .unwrap_or(StoreError::Away { member: "any member".to_owned(), why: "none is left".to_owned() }))
+            .unwrap_or(StoreError::Away { member: "any member".to_owned(), why: "no member responds".to_owned() }))
     }
 
     async fn read(self: &Arc<Self>) -> Result<Snapshot, StoreError> {
         let answer = match self.range(gateway::range(&self.prefix)).await {
             Ok(answer) => answer,
             Err(error @ StoreError::Refused { .. }) => match self.replaced().await {
-                // Nothing of it counts yet.
+                // The replacement has not been confirmed, so none of its contents are valid yet.
                 Some(false) => return Ok(Snapshot::default()),
                 Some(true) => self.range(gateway::range(&self.prefix)).await?,
                 None => return Err(error),
@@ -486,8 +497,8 @@ impl Shared {
         Ok(Snapshot { revision: base.count(answer.header.revision), entries })
     }
 
-    /// Whether the members are of another cluster than the one that was settled, and, if so, whether a person has said that it
-    /// counts. If that is so it is believed from now on.
+    /// Returns `None` unless the members now belong to another etcd cluster. Otherwise returns whether an
+    /// operator has confirmed the new cluster, and if so switches to it.
     async fn replaced(self: &Arc<Self>) -> Option<bool> {
         let (cluster, members) = self.majority().await.ok()?;
         if Some(cluster) == self.common.cluster() {
@@ -510,7 +521,7 @@ impl Shared {
         self.members.iter().for_each(|member| member.begin_anew());
     }
 
-    /// What one of these members says, whichever cluster they are of.
+    /// Sends a request to the first of `members` that responds, without checking its cluster ID.
     async fn look<T: DeserializeOwned + Default>(
         self: &Arc<Self>,
         members: &[Arc<Member>],
@@ -521,7 +532,7 @@ impl Shared {
             let until = Instant::now() + self.patience();
             match member.ask::<Anybody<T>>(Lane::Look, path, body.clone(), until).await {
                 Ok(Anybody(answer)) => return Some(answer),
-                // It may have done what it was asked.
+                // The member may have applied the request, so it must not be sent again.
                 Err(fault) if fault.perhaps => return None,
                 Err(_) => {}
             }
@@ -529,7 +540,7 @@ impl Shared {
         None
     }
 
-    /// Lets the store count on from beyond a revision, whichever cluster it is by now.
+    /// Makes revisions continue above `beyond`, in whichever etcd cluster the members now belong to.
     async fn raise(self: &Arc<Self>, beyond: u64) -> Option<Answer> {
         let (cluster, members) = self.majority().await.ok()?;
         let answer = self.look::<Ranged>(&members, gateway::RANGE, gateway::counts(&self.prefix)).await?;
@@ -559,7 +570,7 @@ impl Shared {
         }
         for member in &self.members {
             if member.id().is_none() {
-                // One that does not answer does not lead either.
+                // A member that does not respond cannot be the leader either.
                 let _ = member.state(until).await;
             }
         }

@@ -1,6 +1,7 @@
-//! Notes that travel in the `note` field of a group's state, for display only.
+//! Notes in the `note` field of a group's state, for display only.
 //!
-//! A field is used instead of a key of its own because earlier releases ignore unknown fields but warn about unknown keys.
+//! A field is used instead of a separate key because earlier releases ignore unknown fields but warn about
+//! unknown keys.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};

@@ -1,4 +1,5 @@
-//! Servers that talk nonsense, hang, cut off and lie: what real etcd does too seldom.
+//! Tests against fake etcd servers that send garbage, hang, disconnect and lie, which a real etcd does too
+//! rarely.
 
 mod renewal;
 
@@ -15,23 +16,24 @@ use super::member::{Fault, LOGIN_TIMEOUT};
 use super::{Etcd, Settings, User};
 use crate::store::{Store, StoreError, Watched};
 
-/// What a server does with a question.
+/// How a fake server responds to a request.
 enum Does {
-    /// Answers with this JSON.
+    /// Responds with this JSON.
     Says(String),
-    /// Writes this and closes.
+    /// Writes these raw bytes and closes the connection.
     Writes(Vec<u8>),
-    /// Answers with lines in pieces, and then nothing more.
+    /// Streams these chunks, then stays silent.
     Streams(Vec<String>),
-    /// Answers with this JSON after a while.
+    /// Responds with this JSON after a delay.
     Ponders(Duration, String),
-    /// Nothing, for ever.
+    /// Never responds.
     Hangs,
 }
 
 type Script = Arc<dyn Fn(&str, &str, usize) -> Does + Send + Sync>;
 
-/// A server that does what its script says of path, body, and how many questions of this path came before.
+/// A fake etcd member. Its script chooses the reply from the path, the body, and the number of earlier
+/// requests to that path.
 #[derive(Clone)]
 struct Fake {
     url: String,
@@ -96,7 +98,7 @@ async fn say(stream: &mut TcpStream, text: &str) {
     let _ = stream.write_all((head + text).as_bytes()).await;
 }
 
-/// The next question: path and body.
+/// Reads the next request and returns its path and body.
 async fn question(stream: &mut TcpStream) -> Option<(String, String)> {
     let mut read = Vec::new();
     loop {
@@ -120,7 +122,7 @@ const TXN: &str = "/v3/kv/txn";
 const WATCH: &str = "/v3/watch";
 const STATUS: &str = "/v3/maintenance/status";
 
-/// As a member of cluster 7 at revision 5 would.
+/// Replies like a healthy member of cluster 7 at revision 5.
 fn sound(path: &str) -> Does {
     let header = r#""header":{"cluster_id":"7","member_id":"1","revision":"5","raft_term":"2"}"#;
     Does::Says(match path {
@@ -134,7 +136,7 @@ fn store(fakes: &[&Fake]) -> Etcd {
     open(members)
 }
 
-/// With much patience: where it counts how long that is, there is [`open_with`].
+/// Opens a store with long timeouts. Tests that depend on the timeouts use [`open_with`].
 fn open(members: Vec<String>) -> Etcd {
     open_with(members, Timing::CALM.beat)
 }
@@ -149,8 +151,8 @@ fn beat() -> Transaction {
     Transaction { conditions: Vec::new(), writes: vec![write] }
 }
 
-/// A beat that is done. Its time may be over before only where this machine stands still: then this thread, which also answers
-/// for the members, wakes up late.
+/// Asserts that a heartbeat succeeds. A timeout is tolerated only if the machine stalled, which shows as late
+/// wake-ups of this thread, on which the fake members run too.
 async fn beats(store: &Etcd) {
     const TICK: Duration = Duration::from_millis(50);
     let mut beating = std::pin::pin!(store.commit(beat(), true));
@@ -175,7 +177,7 @@ fn a_member_that_is_away_in_several_ways_by_turns_is_told_once() {
     assert!(!full.is_news_after(Some(&full)) && route.is_news_after(Some(&full)));
 }
 
-/// etcd tells everybody how it is, and which cluster it is of.
+/// etcd answers status queries even for a client whose login it refuses.
 #[tokio::test]
 async fn a_member_that_refuses_a_login_is_not_good_again_by_telling_its_state() {
     let says = r#"{"error":"etcdserver: user name is empty","code":3}"#;
@@ -228,15 +230,15 @@ async fn a_member_that_falls_silent_keeps_nobody_waiting_for_its_answer() {
 #[tokio::test]
 async fn what_was_certainly_not_sent_goes_to_another_member() {
     let sound = Fake::new(|path, _, _| sound(path)).await;
-    // It has the port, and does not listen.
+    // This socket reserves the port but does not listen.
     let closed = TcpSocket::new_v4().expect("a socket");
     closed.bind("127.0.0.1:0".parse().expect("an address")).expect("a port is free");
     let nobody = format!("http://{}", closed.local_addr().expect("an address"));
     let store = open(vec![nobody, sound.url.clone(), sound.url.replace("127.0.0.1", "localhost")]);
     assert_eq!(store.commit(beat(), false).await, Answer::Done(5));
-    // The first one is asked first again only when it is good.
+    // The first member is not tried first again until it is healthy.
     assert_eq!(store.commit(beat(), false).await, Answer::Done(5));
-    // More than half of them were enough to begin with.
+    // A majority was enough to start, so the first member's fault may be recorded later.
     let fault = async {
         loop {
             match store.members().remove(0).fault {
@@ -272,7 +274,7 @@ async fn nonsense_is_a_sentence_and_never_a_panic() {
         let error = away.read().await.expect_err(&shown).to_string();
         assert!(error.starts_with("cannot ") && !error.contains(char::is_control), "{error:?}");
         assert_eq!(away.commit(beat(), false).await, Answer::Unknown, "{shown}");
-        // The same where it began well.
+        // Repeat this with a server whose status response is valid.
         let fake = Fake::new(move |path, _, _| match path {
             "/v3/maintenance/status" => sound(path),
             _ => Does::Writes(answer.to_vec()),
@@ -297,7 +299,7 @@ async fn a_member_that_hangs_costs_no_beat() {
     for _ in 0..12 {
         beats(&store).await;
     }
-    // It is still being asked: it may be well again.
+    // The hung member still gets heartbeats, in case it has recovered.
     let asked = async {
         while hangs.count(TXN) <= 3 {
             sleep(Duration::from_millis(20)).await;
@@ -340,11 +342,11 @@ async fn a_login_that_is_slower_than_the_question_it_is_for_is_there_for_the_nex
     let begun = Instant::now();
     let read = async { while store.read().await.is_err() {} };
     timeout(crate::wait::timeout(), read).await.expect("it logs in");
-    // One that lasts so long has failed, and there is another.
+    // A second login is legitimate only if the first one timed out.
     assert!(busy.count(LOGIN) == 1 || begun.elapsed() >= LOGIN_TIMEOUT, "{} logins", busy.count(LOGIN));
 }
 
-/// A change as etcd tells it.
+/// Returns a watch event in etcd's format.
 fn change(key: &str, value: &str, revision: u64) -> String {
     let (key, value) = (base64(key.as_bytes()), base64(value.as_bytes()));
     format!(r#"{{"kv":{{"key":"{key}","value":"{value}","mod_revision":"{revision}"}}}}"#)
@@ -378,13 +380,13 @@ async fn a_watch_gives_each_revision_whole_and_goes_on_where_it_broke_off() {
     let lost = batch(&[], ",\"canceled\":true,\"compact_revision\":\"12\"");
     let from = |body: &str| [6, 9, 10].map(|n| body.contains(&format!("\"start_revision\":\"{n}\"")));
     let fake = Fake::new(move |path, body, _| match (path, from(body)) {
-        // Whoever was not heard in time is asked the same again.
+        // A watch that times out is reopened from the same revision, so the reply depends on the revision.
         (WATCH, [true, ..]) => Does::Streams(pieces.clone()),
         (WATCH, [_, true, _]) => {
             Does::Streams(again.iter().cloned().chain(["nonsense\n".to_owned()]).collect())
         }
         (WATCH, _) => Does::Streams(vec![lost.clone()]),
-        // Whether it has gone on: it is asked that only where this machine stood still.
+        // The client asks for the current revision only if the machine stalled.
         (RANGE, _) if body.contains("count_only") => Does::Writes(Vec::new()),
         _ => sound(path),
     })
@@ -417,7 +419,7 @@ async fn a_watch_that_is_silent_though_the_store_goes_on_is_opened_elsewhere() {
     };
     let (one, other) = (Fake::new(silent).await, Fake::new(silent).await);
     let store = open_with(vec![one.url.clone(), other.url.clone()], Timing::FAST.beat);
-    // The store is at 5, and the watch has told nothing since 3.
+    // The store is at revision 5, and the watch has delivered nothing since 3.
     let _watch = store.watch(3);
     let tried = async {
         while one.count(WATCH) == 0 || other.count(WATCH) == 0 {
@@ -425,7 +427,7 @@ async fn a_watch_that_is_silent_though_the_store_goes_on_is_opened_elsewhere() {
         }
     };
     timeout(crate::wait::timeout(), tried).await.expect("both are asked in turn");
-    // A store that is older than what was told of it is a gap.
+    // A store whose revision is lower than that of the watch counts as a gap.
     assert_eq!(timeout(crate::wait::timeout(), store.watch(8).recv()).await, Ok(Some(Watched::Lost)));
 }
 
@@ -436,7 +438,7 @@ async fn a_store_that_is_away_is_no_reason_to_hurry() {
     let store = store(&[&cuts]);
     let _watch = store.watch(5);
     sleep(Duration::from_secs(2)).await;
-    // 40, 80, ... milliseconds, then a second.
+    // The delays are 40 ms, 80 ms and so on, up to one second.
     assert!(cuts.count(WATCH) < 12, "{} times", cuts.count(WATCH));
     let again = async {
         while cuts.count(WATCH) < 2 {

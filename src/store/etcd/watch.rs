@@ -1,9 +1,14 @@
-//! A watch: a stream of lines from one member, and from another when that one fails.
+//! Watches the cluster state through a stream from one member, and switches to another member when that one
+//! fails.
 //!
-//! A member that is cut off from the others goes on listening and says nothing. So silence is looked into: if something that
-//! this side has written is not told within two beats, or the store, asked through any member, has gone on, the watch goes on
-//! from where it was through the next member. A store that has gone *back* (it was restored from a backup) is a gap, and so is
-//! one that counts from elsewhere ([`Base`]): all that was told before has other revisions then.
+//! A member that is cut off from the others keeps the stream open but sends nothing, so silence is
+//! investigated. The watch resumes on the next member in two cases:
+//!
+//! * A write of this client is not reported within two heartbeat intervals.
+//! * The store's revision, queried through any member, has advanced.
+//!
+//! If the revision has gone *backward* (a restore from a backup), the watch reports a gap. So it does if the
+//! [`RevisionOffset`] has changed, because all earlier revisions then have different numbers.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,32 +24,34 @@ use super::gateway::{self, Base, Batch, Kind, Line};
 use super::member::{Fault, Member};
 use crate::store::Watched;
 
-/// The first pause before another member is asked; it doubles up to [`MAX_RETRY_DELAY`] as long as nothing is heard.
+/// The first delay before another member is tried. It doubles up to [`MAX_RETRY_DELAY`] as long as no change
+/// arrives.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
-/// The longest pause.
+/// The longest delay between two attempts.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// No line that makes sense is longer, in bytes.
+/// The maximum length of a line in bytes. No valid line is longer.
 const MAX_LINE: usize = 64 << 20;
 
-/// A key, and what stands there now.
+/// A key and its new value, or `None` if it was deleted.
 type Changed = (Key, Option<Value>);
 
-/// Why a stream is at its end.
+/// The reason why a stream has ended.
 enum End {
-    /// Nobody listens any more.
+    /// The receiver was dropped.
     Unwanted,
-    /// There is a gap.
+    /// Changes were missed.
     Lost,
-    /// This member cannot go on.
+    /// This member has failed.
     Fault(Fault),
 }
 
-/// Tells all that is changed after `after` until nobody listens, or there is a gap.
+/// Sends all changes after the revision `after` to `news`, until the receiver is dropped or changes are
+/// missed.
 pub(super) async fn run(shared: Arc<Shared>, after: u64, news: UnboundedSender<Watched>) {
-    // Whoever watches has read, and with that this is known.
+    // A watch always follows a read, which has determined the offset.
     let base = shared.common.base().unwrap_or_default();
     let Some(mut told) = base.own(after) else {
-        // Nobody may be listening any more.
+        // The receiver may have been dropped.
         let _ = news.send(Watched::Lost);
         return;
     };
@@ -52,7 +59,7 @@ pub(super) async fn run(shared: Arc<Shared>, after: u64, news: UnboundedSender<W
     let mut failed = None;
     let mut answer = String::new();
     loop {
-        // The one that has just failed is the last to be asked again.
+        // The member that has just failed is tried last.
         let mut members = shared.by_merit();
         members.sort_by_key(|(at, _)| failed == Some(*at));
         let Some((at, member)) = members.into_iter().next() else { return };
@@ -65,7 +72,7 @@ pub(super) async fn run(shared: Arc<Shared>, after: u64, news: UnboundedSender<W
         match end {
             End::Unwanted => return,
             End::Lost => {
-                // Nobody may be listening any more.
+                // The receiver may have been dropped.
                 let _ = news.send(Watched::Lost);
                 return;
             }
@@ -85,6 +92,8 @@ pub(super) async fn run(shared: Arc<Shared>, after: u64, news: UnboundedSender<W
     }
 }
 
+/// Forwards the watch stream of one member until it ends. `told` is the last etcd revision that was
+/// delivered.
 async fn follow(
     shared: &Arc<Shared>,
     member: &Arc<Member>,
@@ -95,7 +104,7 @@ async fn follow(
     let lag = (shared.beat() * 2).max(Duration::from_millis(400));
     let patience = shared.patience();
     let body = gateway::watch(&shared.prefix, *told + 1);
-    // `_connection`: the stream ends with it.
+    // Dropping `_connection` would end the stream.
     let (_connection, mut lines) = match member.stream("/v3/watch", body, patience).await {
         Ok(stream) => stream,
         Err(fault) => return End::Fault(fault),
@@ -105,11 +114,12 @@ async fn follow(
     let mut heard = Instant::now();
     let mut look = heard + lag;
     let mut asked = heard;
-    // What this side had written when it was last looked at.
+    // The highest revision that this client had written at the previous check. It must have been delivered by
+    // the next one.
     let mut owed = 0;
     loop {
         let frame = tokio::select! {
-            // Nobody is silent whose words are here already.
+            // Data that has already arrived is handled before the check for silence.
             biased;
             frame = lines.frame() => frame,
             () = news.closed() => return End::Unwanted,
@@ -126,7 +136,7 @@ async fn follow(
                         Ok(now) if now.header.revision > *told => {
                             return End::Fault(Fault::away(false, "its watch is silent although the revision has advanced"));
                         }
-                        // Nothing new, or nobody to ask: another member would tell no more.
+                        // There is no change, or no member responds, so switching members would not help.
                         Ok(_) | Err(_) => {}
                     }
                 }
@@ -166,7 +176,8 @@ async fn follow(
     }
 }
 
-/// Tells one batch, each of its revisions whole. `split`: what came of a revision that the server cut in pieces.
+/// Delivers one batch, a complete revision at a time. `split` collects the changes of a revision that the
+/// server sent in fragments.
 fn tell(
     shared: &Shared,
     member: &Member,
@@ -216,7 +227,7 @@ fn tell(
     None
 }
 
-/// What a change says; `None`: nothing that is known here.
+/// Decodes a change. Returns `None` for an unknown key.
 fn read(shared: &Shared, change: &gateway::Change) -> Option<Changed> {
     let key = shared.prefix.read_key(&String::from_utf8_lossy(&change.kv.key));
     if change.kind == Kind::Delete {

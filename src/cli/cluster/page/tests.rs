@@ -37,7 +37,7 @@ fn at_three_in_the_morning() {
                                                     gas01: sends no heartbeats;
                                                     gas03: gave up there: broker:
                                                     exit 1, 6 times in 10m
-        avoids gas03 for 7m more: broker: exit 1, 6 times in 10m
+        will not retry gas03 for 7m: broker: exit 1, 6 times in 10m
 
     why: woodward cluster why grid
     preview a failure: woodward cluster what-if kill gas02
@@ -146,7 +146,7 @@ fn a_tree_that_no_node_has_any_more_is_not_missed() {
         "{all_is_well}"
     );
     assert!(all_is_well.contains("why: woodward cluster why acs"), "{all_is_well}");
-    // One that somebody has is missed.
+    // The group counts as down again once a node has its tree.
     sheet.nodes[0].trees.push("old".to_owned());
     let degraded = page(&sheet, Style::plain(true));
     assert!(degraded.starts_with("cluster woodward on gas02: degraded, 1 of 2 groups up"), "{degraded}");

@@ -1,4 +1,5 @@
-//! Passwords and certificates change while the store is at work, at etcd and here, one after the other.
+//! Tests that rotate passwords and certificates at run time, in etcd and in the client, one side after the
+//! other.
 
 use std::sync::MutexGuard;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,7 +10,7 @@ fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
     of.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Until the register can be read.
+/// Retries until the cluster state can be read.
 async fn read(store: &Etcd) {
     let read = async { while store.read().await.is_err() {} };
     timeout(crate::wait::timeout(), read)
@@ -52,14 +53,14 @@ async fn a_password_is_changed_at_etcd_before_the_file_or_after_it() {
     let store = Etcd::open_with_password_file(settings, Some(file.clone())).expect("it can be opened");
     read(&store).await;
 
-    // The file first. Until etcd follows, a login that is needed anew is done with the old one.
+    // Change the file first. Until etcd follows, new logins use the old password.
     write("two\n");
     change("one");
     read(&store).await;
     change("two");
     read(&store).await;
 
-    // etcd first.
+    // Now change etcd first.
     change("three");
     let refused = async {
         while !fault(&store).contains("authentication failed") {
@@ -98,7 +99,8 @@ mod certificates {
         assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
     }
 
-    /// `NAME.pem` and `NAME.key`, signed by `authority`; without one it is an authority itself.
+    /// Creates `NAME.pem` and `NAME.key`, signed by `authority`. Without an authority, the certificate is a
+    /// CA.
     fn certificate(dir: &Path, name: &str, authority: Option<&str>) {
         let by =
             authority.map(|ca| format!(" -CA {ca}.pem -CAkey {ca}.key -addext basicConstraints=CA:FALSE"));
@@ -107,7 +109,7 @@ mod certificates {
         openssl(dir, &format!("req -x509 {key} -out {name}.pem -days 2 {subject}{}", by.unwrap_or_default()));
     }
 
-    /// What a member does that knows clients of this authority.
+    /// Returns a TLS acceptor that trusts client certificates from this CA.
     fn trusting(dir: &Path, authority: &str) -> TlsAcceptor {
         let read = |name: &str| CertificateDer::from_pem_file(dir.join(name)).expect("a certificate");
         let mut roots = RootCertStore::empty();
@@ -123,12 +125,12 @@ mod certificates {
         TlsAcceptor::from(Arc::new(config.expect("a certificate with its key")))
     }
 
-    /// Speaks TLS in front of a member.
+    /// A TLS proxy in front of a fake member.
     #[derive(Clone)]
     struct Front {
         url: String,
         acceptor: Arc<Mutex<TlsAcceptor>>,
-        /// The certificate of whoever was let in last.
+        /// The certificate of the last client that was accepted.
         shown: Arc<Mutex<Option<CertificateDer<'static>>>>,
     }
 
@@ -185,7 +187,7 @@ mod certificates {
         let (members, beat) = (vec![front.url.clone()], Timing::CALM.beat);
         let settings = Settings { members, cluster: "c".into(), beat, user: None, tls: Some(tls) };
         let store = Etcd::open(settings).expect("it can be opened");
-        // By a new connection, until it is made with that certificate.
+        // Reconnects until the client presents this certificate.
         let shown = async |name: &str| {
             let expected = CertificateDer::from_pem_file(dir.join(format!("{name}.pem"))).expect("one");
             let used = async {
@@ -201,7 +203,7 @@ mod certificates {
         };
         shown("first").await;
 
-        // etcd does not know its authority yet.
+        // etcd does not trust the new CA yet.
         put("second", "pem");
         put("second", "key");
         credentials::renew(&store.0).await;
@@ -209,7 +211,7 @@ mod certificates {
         *lock(&front.acceptor) = trusting(dir, "other");
         shown("second").await;
 
-        // The certificate comes before its key.
+        // The certificate is replaced before its key.
         put("third", "pem");
         credentials::renew(&store.0).await;
         shown("second").await;
