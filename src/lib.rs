@@ -1,6 +1,7 @@
 //! woodward: supervision trees by Erlang's rules for the services of a machine.
 
-// They panic where nothing can be written, on a full disk say, and a keeper or a gate must not.
+// `println!` and `eprintln!` panic when the write fails, for example on a full disk. A keeper or a gate must
+// survive that.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
 #[cfg(feature = "full")]

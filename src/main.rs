@@ -1,4 +1,4 @@
-//! The program: everything is in the library.
+//! The `woodward` binary. All of its logic is in the library.
 
 use std::process::ExitCode;
 

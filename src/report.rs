@@ -1,4 +1,4 @@
-//! How a verb ends: exit codes with a meaning, and failures a person can act on.
+//! Exit codes of commands, and failures with hints for the user.
 
 use std::fmt;
 use std::io::{ErrorKind, Write};
@@ -13,29 +13,29 @@ pub(crate) fn use_json(json: bool) {
     JSON.store(json, Ordering::Relaxed);
 }
 
-/// Exit codes (`sysexits.h` where it has one).
+/// The exit codes of commands. They follow `sysexits.h` where it has a matching code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Code {
-    /// 0: done.
+    /// 0: success.
     Done,
-    /// 1: the action failed, or not everything is up; `run`: the root gave up.
+    /// 1: the action failed, or not every service is up. For `run`, the root supervisor gave up.
     Failed,
-    /// 2: `cluster audit`: nothing is wrong, and not all of it is proved.
+    /// 2: `cluster audit` found no violation, but could not verify everything.
     Unproved,
-    /// 64: wrong use.
+    /// 64: invalid usage.
     Usage,
-    /// 69: no daemon reached.
+    /// 69: the daemon could not be reached.
     NoDaemon,
-    /// 75: busy or already running, try again.
+    /// 75: a temporary failure, such as being busy or already running.
     TryAgain,
-    /// 77: not permitted.
+    /// 77: permission denied.
     NotPermitted,
     /// 78: an error in a tree file or a setting.
     Config,
 }
 
 impl Code {
-    /// The number.
+    /// Returns the numeric exit code.
     pub fn number(self) -> u8 {
         match self {
             Code::Done => 0,
@@ -56,34 +56,34 @@ impl From<Code> for ExitCode {
     }
 }
 
-/// A verb that did not do what it was asked for.
+/// The failure of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     /// The exit code.
     pub code: Code,
-    /// `cannot …: …`; may have several lines.
+    /// The message, in the form `cannot …: …`. It may have several lines.
     pub message: String,
-    /// What a person can do about it.
+    /// An instruction that tells the user how to fix the problem.
     pub hint: Option<String>,
 }
 
 impl Failure {
-    /// A failure without a hint.
+    /// Creates a failure without a hint.
     pub fn new(code: Code, message: impl Into<String>) -> Failure {
         Failure { code, message: message.into(), hint: None }
     }
 
-    /// Wrong use.
+    /// Creates a failure for invalid usage.
     pub fn usage(message: impl Into<String>) -> Failure {
         Failure::new(Code::Usage, message)
     }
 
-    /// With a remedy.
+    /// Adds a hint.
     pub fn hint(self, hint: impl Into<String>) -> Failure {
         Failure { hint: Some(hint.into()), ..self }
     }
 
-    /// Says it on standard error and gives the exit code.
+    /// Prints the failure to standard error and returns its exit code.
     pub fn report(&self) -> ExitCode {
         say(self.render());
         self.code.into()
@@ -112,7 +112,7 @@ impl fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
-/// Ends a verb: its own code, or the failure said.
+/// Returns the exit code for the result of a command, after printing the failure if there is one.
 pub fn end(outcome: Result<Code, Failure>) -> ExitCode {
     match outcome {
         Ok(code) => code.into(),
@@ -120,7 +120,7 @@ pub fn end(outcome: Result<Code, Failure>) -> ExitCode {
     }
 }
 
-/// Writes to standard output. A reader that went away (`| head`) ends the program without an error, as it does every tool.
+/// Writes to standard output. If the reader has gone away, as with `| head`, the program exits successfully.
 pub fn print(text: &str) {
     let mut out = std::io::stdout().lock();
     if let Err(error) = out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
@@ -132,13 +132,14 @@ pub fn print(text: &str) {
     }
 }
 
-/// Writes to standard error. Where that cannot be (`2>&1 | head -1`, a terminal that was closed, a full disk) the exit code
-/// still says how it ended, and a daemon still stops in order: `eprintln!` would panic.
+/// Writes a line to standard error and ignores write errors, where `eprintln!` would panic. The exit code
+/// stays meaningful and a daemon still shuts down in order after a broken pipe, a closed terminal or a full
+/// disk.
 pub(crate) fn say(text: impl fmt::Display) {
     say_as_it_is(format_args!("{text}\n"));
 }
 
-/// The same without an end of the line behind it.
+/// Like [`print_stderr`], but without the trailing newline.
 pub(crate) fn say_as_it_is(text: impl fmt::Display) {
     let _ = write!(std::io::stderr(), "{text}");
 }

@@ -1,4 +1,4 @@
-//! The shared library has the name of its interface, by which programs that are linked with it look for it.
+//! Sets the soname of the shared library, which linked programs use to find a compatible version.
 
 fn main() {
     println!("cargo:rerun-if-changed=build.rs");

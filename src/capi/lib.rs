@@ -1,7 +1,7 @@
-//! libwoodward: [`woodward::embed`] for programs in C and C++. `woodward.h` is the manual.
+//! libwoodward exposes [`woodward::embed`] to programs in C and C++. Its API is documented in `woodward.h`.
 //!
-//! A task is a function that may block, so each of its starts has a thread; while that has not returned, the next start waits.
-//! `unsafe` is what pointers from C take and nothing else: each is read or written in the functions at the end.
+//! A C task function may block, so each start runs in its own thread. The next start waits until the previous
+//! call has returned. `unsafe` is used only for the pointers and callbacks that the C program passes in.
 
 mod task;
 
@@ -18,29 +18,30 @@ use woodward::embed::{Builder, Control, Refused, Running, State};
 
 use task::{Body, Data};
 
-/// A tree: prepared, then running.
+/// An embedded tree (`woodward_host` in C). It holds a builder until it is started, and the running tree
+/// afterwards.
 pub struct Host {
     builder: Mutex<Option<Builder>>,
     running: Mutex<Option<Running>>,
     steering: watch::Sender<Steering>,
-    /// One for each function of the program, taken while that runs.
+    /// One semaphore for each registered callback. Its permit is held while the callback runs.
     functions: Mutex<Vec<Arc<Semaphore>>>,
-    /// Tasks and checks wait here; what they do has threads of its own.
+    /// The runtime on which tasks and checks are awaited. The callbacks themselves run in other threads.
     runtime: Handle,
-    /// Dropped when that is to end.
+    /// Dropping this sender shuts the runtime down.
     _serves: oneshot::Sender<()>,
 }
 
-/// Whether the tree can be steered. Its tasks may ask before [`Host::start`] has returned.
+/// Whether a [`Control`] is available. Tasks may need it before [`Host::start`] has returned.
 enum Steering {
-    /// It was not started, or could not be.
+    /// The tree was not started, failed to start, or is being freed.
     No,
-    /// In a moment.
+    /// The tree is starting, so callers wait for the control.
     Soon,
     Yes(Control),
 }
 
-/// A check of the program: 0 is well.
+/// A readiness or health check of the C program. It returns 0 on success.
 type Probe = unsafe extern "C" fn(*mut c_void) -> c_int;
 
 fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -54,7 +55,7 @@ impl Host {
         let handle = runtime.handle().clone();
         let (serves, over) = oneshot::channel::<()>();
         let serve = move || {
-            // An error is what says that the host is gone.
+            // The receiver fails when the host is dropped, which is the signal to shut down.
             let _ = runtime.block_on(over);
             runtime.shutdown_background();
         };
@@ -69,7 +70,7 @@ impl Host {
         })
     }
 
-    /// Lets a function of the program be called by one at a time.
+    /// Returns a new semaphore that keeps the calls of one callback from overlapping.
     fn function(&self) -> Arc<Semaphore> {
         let free = Arc::new(Semaphore::new(1));
         lock(&self.functions).push(free.clone());
@@ -107,7 +108,8 @@ impl Host {
         }
     }
 
-    /// Waits for something; `None`: not within so many seconds.
+    /// Blocks on a future. Returns `None` if it takes longer than `seconds`. A negative or infinite value
+    /// means no timeout.
     fn within<T>(&self, seconds: f64, what: impl Future<Output = T>) -> Option<T> {
         self.runtime.block_on(async {
             match Duration::try_from_secs_f64(seconds) {
@@ -126,13 +128,14 @@ impl Host {
 impl Drop for Host {
     fn drop(&mut self) {
         self.steering.send_replace(Steering::No);
-        // Not locked while it stops: its tasks may ask for something.
+        // The lock is released before the tree stops, because its tasks may still call into the host.
         let running = lock(&self.running).take();
         if let Some(running) = running {
-            // There is nobody to be told how it ended.
+            // `woodward_host_free` has no way to report the result.
             let _ = self.runtime.block_on(running.stop());
         }
-        // The program may take back what its functions work with as soon as this returns.
+        // Wait for all callbacks to return, because the program may free their data as soon as the host is
+        // freed.
         for function in std::mem::take(&mut *lock(&self.functions)) {
             if let Ok(last) = self.runtime.block_on(function.acquire()) {
                 last.forget();
@@ -141,7 +144,8 @@ impl Drop for Host {
     }
 }
 
-/// A check that is being answered is not asked again: its function is not made for two threads.
+/// Wraps a C callback as a check. The check fails while its previous call is still running, because the
+/// callback need not be thread-safe.
 fn probe(
     ask: Probe,
     data: Data,
@@ -155,7 +159,8 @@ fn probe(
             let answer = tokio::task::spawn_blocking(move || {
                 let _free = free;
                 let Data(data) = { data };
-                // SAFETY: the program has given both for this, and they hold until the host is freed.
+                // SAFETY: the program registered this function and its data, and both stay valid until the
+                // host is freed.
                 unsafe { ask(data) }
             });
             match answer.await {
@@ -167,7 +172,7 @@ fn probe(
     }
 }
 
-/// A tree file that is a text of the program.
+/// Parses a tree from a string, by way of a temporary file.
 fn parse(text: &str) -> Result<Builder, String> {
     let mut file =
         tempfile::Builder::new().prefix("tree").suffix(".toml").tempfile().map_err(|e| e.to_string())?;
@@ -175,33 +180,34 @@ fn parse(text: &str) -> Result<Builder, String> {
     Builder::read(file.path()).map_err(|error| error.to_string())
 }
 
-// ---- what C sees ------------------------------------------------------------------------------------------------------
+// ---- C interface ----
 
-/// A text from C; what is no UTF-8 is replaced.
+/// Converts a C string. Invalid UTF-8 is replaced, and NULL becomes the empty string.
 fn text<'a>(text: *const c_char) -> std::borrow::Cow<'a, str> {
     if text.is_null() {
         return "".into();
     }
-    // SAFETY: the header asks for texts that end with a zero and stay during the call.
+    // SAFETY: the header requires NUL-terminated strings that stay valid during the call.
     unsafe { CStr::from_ptr(text) }.to_string_lossy()
 }
 
-/// The name of a file from C: any bytes.
+/// Converts a C string to a path, which need not be UTF-8. NULL becomes the empty path.
 fn file<'a>(name: *const c_char) -> &'a Path {
     if name.is_null() {
         return Path::new("");
     }
-    // SAFETY: the header asks for texts that end with a zero and stay during the call.
+    // SAFETY: the header requires NUL-terminated strings that stay valid during the call.
     Path::new(OsStr::from_bytes(unsafe { CStr::from_ptr(name) }.to_bytes()))
 }
 
-/// The host behind a pointer.
+/// Dereferences a host pointer. Returns `None` for NULL.
 fn host<'a>(host: *const Host) -> Option<&'a Host> {
-    // SAFETY: from `woodward_host_read`, and not freed yet, as the header asks.
+    // SAFETY: the header requires a pointer from `woodward_host_read` or `woodward_host_parse` that has not
+    // been freed.
     unsafe { host.as_ref() }
 }
 
-/// Writes as much of a text as fits.
+/// Copies a message into a C buffer, truncated at a character boundary and NUL-terminated.
 fn say(said: &str, to: *mut c_char, size: usize) {
     if to.is_null() || size == 0 {
         return;
@@ -210,13 +216,14 @@ fn say(said: &str, to: *mut c_char, size: usize) {
     while !said.is_char_boundary(end) {
         end -= 1;
     }
-    // SAFETY: the program has room for `size` bytes there.
+    // SAFETY: the caller provides a buffer of `size` bytes.
     unsafe {
         std::ptr::copy_nonoverlapping(said.as_ptr().cast(), to, end);
         *to.add(end) = 0;
     }
 }
 
+/// Returns 0 on success. On failure, writes the message to `error` and returns -1.
 fn code(result: Result<(), String>, error: *mut c_char, size: usize) -> c_int {
     match result {
         Ok(()) => 0,
@@ -227,6 +234,7 @@ fn code(result: Result<(), String>, error: *mut c_char, size: usize) -> c_int {
     }
 }
 
+/// Returns a pointer to a new host. On failure, writes the message to `error` and returns NULL.
 fn made(builder: Result<Builder, String>, error: *mut c_char, size: usize) -> *mut Host {
     match builder.and_then(Host::new) {
         Ok(host) => Box::into_raw(Box::new(host)),
@@ -279,7 +287,7 @@ extern "C" fn woodward_host_outlive(of: *mut Host, directory: *const c_char) {
 
 #[unsafe(no_mangle)]
 extern "C" fn woodward_host_start(of: *mut Host, error: *mut c_char, size: usize) -> c_int {
-    code(host(of).map_or(Err("there is no host".to_owned()), Host::start), error, size)
+    code(host(of).map_or(Err("the host is NULL".to_owned()), Host::start), error, size)
 }
 
 #[unsafe(no_mangle)]
@@ -352,7 +360,8 @@ extern "C" fn woodward_host_start_child(
 #[unsafe(no_mangle)]
 extern "C" fn woodward_host_free(host: *mut Host) {
     if !host.is_null() {
-        // SAFETY: from `woodward_host_read`, and freed once, as the header asks.
+        // SAFETY: the header requires a pointer from `woodward_host_read` or `woodward_host_parse` that is
+        // freed only once.
         drop(unsafe { Box::from_raw(host) });
     }
 }

@@ -1,4 +1,4 @@
-//! Functions of the program as tasks.
+//! Runs functions of a C program as tasks.
 
 use std::ffi::{CString, c_char, c_int, c_void};
 use std::io::{self, PipeReader};
@@ -12,29 +12,30 @@ use woodward::embed::{Context, Outcome};
 
 use super::text;
 
-/// What a task does: 0 is done, anything else a crash.
+/// The C function of a task. It returns 0 when its work is done; any other value counts as a crash.
 pub type Body = unsafe extern "C" fn(*mut Task, *mut c_void) -> c_int;
 
-/// What the program wants to have back in its function.
+/// The opaque pointer that is passed back to the program's callback.
 #[derive(Clone, Copy)]
 pub struct Data(pub *mut c_void);
 
-// SAFETY: never looked at here; the program is told that its function runs in another thread, and in one at a time.
+// SAFETY: the pointer is never dereferenced here. The header states that callbacks run in another thread, one
+// call at a time.
 unsafe impl Send for Data {}
-// SAFETY: the same.
+// SAFETY: as for `Send`.
 unsafe impl Sync for Data {}
 
-/// One start of a task, for its function.
+/// One run of a task, as its C function sees it (`woodward_task`).
 pub struct Task {
     context: Context,
     path: CString,
     stop: Arc<Stop>,
-    /// Ends when it is asked to return.
+    /// Reaches end of file when a stop is requested, so that the function can `poll` for that.
     end: PipeReader,
     failure: Option<String>,
 }
 
-/// Whether it is asked to return.
+/// A flag that is set when the task is requested to stop.
 #[derive(Default)]
 struct Stop(Mutex<bool>, Condvar);
 
@@ -44,7 +45,7 @@ impl Stop {
         self.1.notify_all();
     }
 
-    /// Waits for it, at most so long.
+    /// Waits up to `time` for the flag, and returns whether it is set.
     fn within(&self, time: Duration) -> bool {
         let asked = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let waited = self.1.wait_timeout_while(asked, time, |asked| !*asked);
@@ -52,7 +53,7 @@ impl Stop {
     }
 }
 
-/// The function in the shape that the tree wants.
+/// Wraps a C function as the async body of a task.
 pub fn routine(
     body: Body,
     data: Data,
@@ -75,16 +76,17 @@ async fn run(context: Context, body: Body, data: Data, free: Arc<Semaphore>) -> 
     let path = CString::new(context.path())?;
     let mut task = Task { context: context.clone(), path, stop: stop.clone(), end, failure: None };
     let (tell, mut told) = oneshot::channel();
-    // Asked to return also when nobody waits for it any more.
+    // The guard also requests a stop if this future is dropped.
     let asked = Asked(stop, Some(ends));
     let thread =
         std::thread::Builder::new().name(context.path().rsplit('/').next().unwrap_or_default().to_owned());
     thread.spawn(move || {
         let _free = free;
         let Data(data) = { data };
-        // SAFETY: the program has given both for this, and they hold until the host is freed.
+        // SAFETY: the program registered this function and its data, and both stay valid until the host is
+        // freed.
         let code = unsafe { body(&mut task, data) };
-        // It may have been given up.
+        // The receiver is gone if the task was abandoned.
         let _ = tell.send((code, task.failure.take()));
     })?;
     let (code, failure) = tokio::select! {
@@ -100,6 +102,7 @@ async fn run(context: Context, body: Body, data: Data, free: Arc<Semaphore>) -> 
     }
 }
 
+/// Requests a stop when it is dropped: sets the flag and closes the pipe.
 struct Asked(Arc<Stop>, Option<io::PipeWriter>);
 
 impl Drop for Asked {
@@ -109,11 +112,12 @@ impl Drop for Asked {
     }
 }
 
-// ---- what C sees ------------------------------------------------------------------------------------------------------
+// ---- C interface ----
 
-/// The task behind a pointer.
+/// Dereferences a task pointer.
 fn task<'a>(task: *const Task) -> &'a Task {
-    // SAFETY: the one that the function was called with, which has not returned, as the header asks.
+    // SAFETY: the header requires the pointer that was passed to the task function, while that function is
+    // running.
     unsafe { &*task }
 }
 
@@ -134,7 +138,7 @@ extern "C" fn woodward_task_stopping(of: *const Task) -> c_int {
 
 #[unsafe(no_mangle)]
 extern "C" fn woodward_task_sleep(of: *const Task, seconds: f64) -> c_int {
-    // More than can be counted, such as HUGE_VAL, is for ever; below 0 is no time.
+    // A value that overflows, such as HUGE_VAL, means forever. A negative value means no wait.
     let longest = if seconds > 0.0 { Duration::MAX } else { Duration::ZERO };
     task(of).stop.within(Duration::try_from_secs_f64(seconds).unwrap_or(longest)).into()
 }
@@ -161,6 +165,6 @@ extern "C" fn woodward_task_status(of: *const Task, words: *const c_char) {
 
 #[unsafe(no_mangle)]
 extern "C" fn woodward_task_fail(of: *mut Task, words: *const c_char) {
-    // SAFETY: as for `task`; nobody else has it while its function runs.
+    // SAFETY: as in `task`. No other code accesses the task while its function runs.
     unsafe { (*of).failure = Some(text(words).into_owned()) };
 }

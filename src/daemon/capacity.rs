@@ -1,18 +1,21 @@
-//! How many services one woodward holds on this host: said before they start, not by the first of them that finds no room.
+//! Warns before startup if the trees have more services than one woodward can run on this host.
 
 use nix::sys::resource::{Resource, getrlimit};
 use woodward_keeper::wire::SLOTS;
 
 use crate::plan::{Output, Plan, Probe, WorkerPlan};
 
-/// Descriptors that the keeper sets aside for starts at most; of fewer than four thousand it takes its share.
+/// The most descriptors that the keeper reserves for starts. With a limit below about 4000, it reserves a
+/// fraction of the limit.
 const FOR_STARTS: u64 = 1152;
-/// Those of orders that wait for it, at most, and its own.
+/// The most descriptors held by requests that wait for the keeper, and the number that the keeper uses
+/// itself.
 const BESIDE: (u64, u64) = (128, 32);
 
-/// A warning with its hint, if these trees are too large. The limit of descriptors is raised first, as it is for a run.
+/// Returns a warning with a hint if these trees are too large. It first raises the descriptor limit, as a run
+/// would.
 pub(crate) fn exceeded(plans: &[Plan]) -> Option<String> {
-    // Refused, it is what it is.
+    // If the limit cannot be raised, the current one is checked.
     let _ = woodward_keeper::raise_descriptors();
     let (allowed, _) = getrlimit(Resource::RLIMIT_NOFILE).ok()?;
     too_many(plans.iter().flat_map(|plan| &plan.workers), allowed)
@@ -36,7 +39,7 @@ fn too_many<'w>(workers: impl Iterator<Item = &'w WorkerPlan>, allowed: u64) -> 
     })
 }
 
-/// Those that keeper or daemon have for a service that runs, whoever has more.
+/// Returns how many descriptors a running service needs in the keeper or in the daemon, whichever needs more.
 fn descriptors(worker: &WorkerPlan) -> u64 {
     let for_each_pipe = match worker.output {
         Output::Null if !matches!(worker.ready, Some(Probe::Log(_))) => 0,

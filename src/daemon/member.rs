@@ -1,4 +1,5 @@
-//! This node's part in a cluster, as the daemon takes it up: only if one of its trees has `[failover]`.
+//! Sets up this node's cluster membership. A daemon joins a cluster only if one of its trees has
+//! `[failover]`.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -20,21 +21,22 @@ use crate::store::Store;
 use crate::store::etcd::{self, Etcd};
 use crate::store::tls::Files;
 
-/// A node that has not joined yet.
+/// A cluster node that is ready to join.
 pub(super) struct Member {
     prepared: Prepared,
     store: Arc<dyn Store>,
     mail: Mail,
 }
 
-/// A node that takes part.
+/// A node that has joined its cluster.
 pub(super) struct Joined {
-    /// What the rest of the house sees of it.
+    /// The handle through which the rest of the daemon reaches the cluster task.
     pub(super) handle: cluster::Handle,
     task: JoinHandle<()>,
 }
 
-/// Looks at the settings, and at what an earlier daemon left. `None`: no tree is a cluster's.
+/// Validates the cluster settings and recovers the state that an earlier daemon left. Returns `None` if no
+/// tree has `[failover]`.
 pub(super) async fn of(
     plans: &[Plan],
     settings: &Settings,
@@ -46,7 +48,7 @@ pub(super) async fn of(
     let id = &first.tree.id;
     let wrong = |why: String| Failure::new(Code::Config, format!("cannot run {id}: {why}"));
     if let Some(at) = at {
-        let why = format!("it has [failover], and a cluster places whole trees, not {at} alone");
+        let why = format!("it has [failover], so it can only run as a whole and not as the subtree {at}");
         return Err(wrong(why).hint("disable failover for this run with failover = false in a layer"));
     }
     if settings.etcd.0.is_empty() {
@@ -78,8 +80,8 @@ pub(super) async fn of(
     Ok(Some(Member { prepared, store: Arc::new(store), mail }))
 }
 
-/// This node's name: that of the settings, else the host's. Some hosts call themselves by their whole name and trees by the first part
-/// of it, or the other way round: then it is meant as it stands in `nodes`, if only one name there can be meant.
+/// Returns this node's name: the `node` setting, or else the host name. If the host name and exactly one
+/// entry of `nodes` differ only in case or in having a domain, that entry is used.
 fn name(settings: &Settings, host: &str, plans: &[Plan]) -> String {
     let listed: BTreeSet<&str> = plans
         .iter()
@@ -101,7 +103,7 @@ fn name(settings: &Settings, host: &str, plans: &[Plan]) -> String {
     }
 }
 
-/// Changes with those settings that all nodes of a cluster should have alike.
+/// Returns a hash of the settings that should be the same on all nodes of a cluster.
 fn version(settings: &Settings) -> String {
     let mut members = settings.etcd.0.clone();
     members.sort();
@@ -112,7 +114,7 @@ fn version(settings: &Settings) -> String {
     format!("{hash:x}")
 }
 
-/// Who is told what a person must know.
+/// Returns the settings for email and webhook alerts.
 pub(super) fn mail_of(settings: &Settings, node: &str) -> mail::Settings {
     let to = settings.mail_to.split(',').map(str::trim).filter(|to| !to.is_empty());
     mail::Settings {
@@ -126,12 +128,12 @@ pub(super) fn mail_of(settings: &Settings, node: &str) -> mail::Settings {
     }
 }
 
-/// What a setting names; `None`: nothing.
+/// Returns the path of a setting, or `None` if the setting is empty.
 fn file(path: &Path) -> Option<PathBuf> {
     Some(path.to_owned()).filter(|path| !path.as_os_str().is_empty())
 }
 
-/// What the settings say of the store.
+/// Returns the settings for the connection to etcd.
 fn store(settings: &Settings, beat: std::time::Duration) -> Result<etcd::Settings, Failure> {
     let tls = Files {
         ca: file(&settings.etcd_ca),
@@ -157,14 +159,15 @@ fn user(settings: &Settings) -> Result<Option<etcd::User>, Failure> {
         true => String::new(),
         false => settings::file::text(file).map_err(|error| {
             let message = format!("cannot log in to etcd: {}: {error}", file.display());
-            Failure::new(Code::Config, message).hint("setting `etcd_password_file`")
+            Failure::new(Code::Config, message).hint("check the setting `etcd_password_file`")
         })?,
     };
     let password = text.lines().next().unwrap_or_default().to_owned();
     Ok(Some(etcd::User { name: settings.etcd_user.clone(), password }))
 }
 
-/// The device resets this host when the keeper cannot end what it must.
+/// Hands the watchdog device to the keeper. The device resets the host if the keeper cannot kill the services
+/// of an expired lease.
 fn watchdog(os: &Os, settings: &Settings, first: &Plan) -> Result<(), Failure> {
     let timing = first.failover.as_ref().map_or(Timing::NORMAL, |failover| failover.timing);
     let timeout = timing.wait.saturating_sub(timing.hold);
@@ -175,12 +178,12 @@ fn watchdog(os: &Os, settings: &Settings, first: &Plan) -> Result<(), Failure> {
 }
 
 impl Member {
-    /// What the kernel shares with it.
+    /// Returns the failover state that the dispatcher shares with the cluster task.
     pub(super) fn groups(&self) -> Groups {
         self.prepared.groups()
     }
 
-    /// Joins.
+    /// Starts the cluster task.
     pub(super) fn join(self, kernel: Handle, record: Record) -> Joined {
         let (handle, task) = self.prepared.start(kernel, record, self.store, self.mail);
         Joined { handle, task }
@@ -188,13 +191,13 @@ impl Member {
 }
 
 impl Joined {
-    /// Its groups go to others; resolves when it has left.
+    /// Hands this node's failover groups to other nodes, and resolves when the node has left the cluster.
     pub(super) async fn leave(handle: cluster::Handle) {
-        // One that is gone has left.
+        // If the cluster task has already exited, there is nothing to leave.
         let _ = handle.request(Request::Leave).await;
     }
 
-    /// Resolves when it has failed.
+    /// Resolves only if the cluster task panics or is cancelled.
     pub(super) async fn failed(&mut self) {
         if (&mut self.task).await.is_ok() {
             std::future::pending().await
@@ -227,6 +230,6 @@ mod tests {
             assert_eq!(name(&settings, host, &plans), node, "{host}");
         }
         settings.node = "gas09".to_owned();
-        assert_eq!(name(&settings, "gas01", &plans), "gas09", "what is said counts");
+        assert_eq!(name(&settings, "gas01", &plans), "gas09", "the setting takes precedence");
     }
 }

@@ -1,8 +1,12 @@
-//! `woodward daemon`: the keeper's child, in which everything but the processes lives. Hidden: `woodward run` starts it.
+//! The daemon: the keeper's child process, which does everything except own the service processes.
+//! `woodward run` starts it through the hidden command `woodward daemon`.
 //!
-//! One thread. In order: the keeper's channel, the trees, record, socket, kernel; then it waits for signals and for
-//! the end of all trees. A failure before the trees run ends `woodward run` with its code; after a restart by the
-//! keeper nothing that runs may suffer from it, so the daemon then only ends, and the keeper tries again.
+//! The daemon runs on a single-threaded runtime. It connects to the keeper, reads the trees, opens the
+//! history and the control socket, and starts the dispatcher. It then waits for signals and for all trees to
+//! terminate.
+//!
+//! A failure before the trees are running makes `woodward run` exit with the failure's code. A later failure
+//! must not affect running services, so only the daemon exits and the keeper starts a new one.
 
 #[cfg(feature = "full")]
 pub(crate) mod alerts;
@@ -50,13 +54,15 @@ use member::{Joined, Member};
 use trees::{Trees, refused};
 use trial::Successor;
 
-/// Who is waited for is said after this time.
+/// After this much of a shutdown, the daemon prints which services it is waiting for.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Whoever started woodward is told of a new state this often at most.
+/// The minimum interval between two status updates to the service manager. Memory trimming polls at the same
+/// interval.
 const PAUSE: Duration = Duration::from_secs(1);
-/// While it starts or stops, whoever started woodward is asked for more time this often, for three times as long.
+/// While services start or stop, the daemon sends `EXTEND_TIMEOUT_USEC` at this interval, each time for three
+/// intervals.
 const EXTEND: Duration = Duration::from_secs(10);
-/// A daemon that fails takes so long at most for its records: the next one waits.
+/// How long a failing daemon may take to flush its events. It is short because the next daemon is waiting.
 const LAST_WORDS: Duration = Duration::from_millis(200);
 
 /// The daemon itself, started by its keeper.
@@ -77,10 +83,11 @@ pub struct Args {
     pub(crate) notified: bool,
 }
 
-/// Does it.
+/// Runs the daemon and returns its exit code.
 pub fn run(args: Args) -> ExitCode {
-    // The keeper passes on what is meant for woodward. A unit without `KillMode=` has systemd send it to every process. And a
-    // file that may grow no more (`ulimit -f`) is a full disk for who writes it, not the end of every daemon that does.
+    // The keeper forwards the signals that are meant for woodward. The daemon blocks its own copies, which
+    // systemd sends to every process of a unit without `KillMode=`. Blocking SIGXFSZ turns the file size
+    // limit (`ulimit -f`) into a write error, like a full disk, instead of killing one daemon after another.
     let others: SigSet =
         [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, Signal::SIGXFSZ].into_iter().collect();
     let _ = others.thread_block();
@@ -89,18 +96,18 @@ pub fn run(args: Args) -> ExitCode {
         Err(e) => return Failure::new(Code::TryAgain, format!("cannot run: {e}")).report(),
     };
     let code = runtime.block_on(daemon(args));
-    // Threads that wait for a name server or a disk are not waited for.
+    // Do not wait for threads that are blocked on a name server or a disk.
     runtime.shutdown_background();
     code
 }
 
 async fn daemon(args: Args) -> ExitCode {
-    // Refused, it goes on with what there is.
+    // If the limit cannot be raised, the daemon works with the current one.
     let _ = woodward_keeper::raise_descriptors();
     let connected = match os::channel() {
         Ok(channel) => {
-            // It may have been removed while the last daemon ran. Without it none could begin, and nobody would look after
-            // the services. Whether it can be had shows below.
+            // The run directory may have been removed while the previous daemon ran. Without it no daemon
+            // could start, and the services would be unsupervised. `Os::connect` reports any error.
             let _ = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&args.run);
             Os::connect(channel, &args.run).await
         }
@@ -113,19 +120,19 @@ async fn daemon(args: Args) -> ExitCode {
             return failure.hint("start the daemon with woodward run").report();
         }
     };
-    // From the moment the trees run, a failure of this daemon is not theirs.
+    // Once the trees are running, a failure of this daemon must not stop them.
     let running = Cell::new(!os.found().is_empty());
     let record = OnceCell::new();
     match live(args, &os, &running, &record).await {
         Ok(code) => {
             os.exit(code);
-            // At once: whoever stops woodward waits for it, and the kernel takes back the memory of thousands of services
-            // faster than they could be dropped one by one.
+            // Exit without running destructors. The operator is waiting, and Linux reclaims the memory of
+            // thousands of services faster than they can be dropped.
             std::process::exit(i32::from(code))
         }
         Err(failure) => {
             if let Some(record) = record.get() {
-                // Why it fails may be among the last words.
+                // The unwritten events may explain the failure.
                 let _ = tokio::time::timeout(LAST_WORDS, record.flush()).await;
             }
             if !running.get() {
@@ -136,15 +143,15 @@ async fn daemon(args: Args) -> ExitCode {
     }
 }
 
-/// How a daemon ends that has lived.
+/// How a daemon that started successfully exits.
 enum End {
-    /// Everything has ended: woodward does, with this code.
+    /// All trees have terminated, and woodward exits with this code.
     Code(u8),
-    /// This file takes over.
+    /// An upgrade hands over to this binary.
     Replaced(Successor),
 }
 
-/// Reads trees and settings as the next daemon of this run will.
+/// Checks that the trees and settings can be loaded the way the next daemon of this run would load them.
 pub(crate) fn could_run(args: &Args) -> Result<(), Failure> {
     match Applied::kept(&args.run) {
         Some(applied) => as_applied(&applied)?,
@@ -154,6 +161,7 @@ pub(crate) fn could_run(args: &Args) -> Result<(), Failure> {
     group(&loaded.settings).map(drop)
 }
 
+/// Starts the trees and supervises them until they terminate. Returns the exit code.
 async fn live(args: Args, os: &Os, runs: &Cell<bool>, kept: &OnceCell<Record>) -> Result<u8, Failure> {
     let running = runs.get();
     let cannot = |what: &str, e: std::io::Error| Failure::new(Code::TryAgain, format!("cannot {what}: {e}"));
@@ -189,7 +197,7 @@ async fn live(args: Args, os: &Os, runs: &Cell<bool>, kept: &OnceCell<Record>) -
     let record = Record::open(places, Some(os.clone()));
     let record = record.map_err(|e| cannot("keep records", e))?;
     let _ = kept.set(record.clone());
-    // There is one already only where this runs twice in a program, as in a test.
+    // A subscriber is already set only if this runs twice in one process, as in a test.
     let _ = tracing::dispatcher::set_global_default(record.diagnostics());
     for why in refused {
         record.fact(FactLine::note(clock::wall(), 0, "", 0, "settings_refused", why));
@@ -244,7 +252,7 @@ async fn live(args: Args, os: &Os, runs: &Cell<bool>, kept: &OnceCell<Record>) -
     let tell = args.notified.then(|| tokio::spawn(tell(handle.clone(), os.clone())));
 
     let end = tokio::select! {
-        // How the trees ended counts, whatever else has ended by then.
+        // If the trees have terminated, their result takes precedence over any other branch that is ready.
         biased;
         ends = ended => {
             let ends = ends.map_err(|_| Failure::new(Code::TryAgain, "cannot continue: the daemon's dispatcher failed"))?;
@@ -281,14 +289,15 @@ async fn live(args: Args, os: &Os, runs: &Cell<bool>, kept: &OnceCell<Record>) -
                 os.move_back();
             }
             os.replace(successor.file);
-            // At once, as if killed: services go on writing, and what is read of it now and not yet written must stay
-            // unread for the next daemon.
+            // Exit at once, as if killed. Services keep writing, and output that has been read but not yet
+            // stored must stay unread for the next daemon.
             std::process::exit(0)
         }
     }
 }
 
-/// The groups of a daemon in no cluster of woodward's own. Whoever places its trees may have given it a fencing token.
+/// Returns the failover state of a daemon that is not in a woodward cluster. An external cluster manager may
+/// have passed it a fencing token.
 fn given_token(plans: &[Plan], run: &Path) -> Groups {
     let Some(epoch) = std::env::var(GIVEN_TOKEN).ok().and_then(|text| text.parse().ok()) else {
         return Groups::default();
@@ -302,12 +311,13 @@ fn given_token(plans: &[Plan], run: &Path) -> Groups {
     Groups::given(&node, tokens)
 }
 
-/// Resolves when a file has shown that it can take over; whoever asked has been told.
+/// Handles upgrade requests until a binary passes its trial run, and returns that binary. Each client gets a
+/// reply.
 async fn upgraded(mut wishes: UnboundedReceiver<Upgrade>, os: &Os) -> Successor {
     loop {
         let Some(Upgrade { file, answer }) = wishes.recv().await else { std::future::pending().await };
         let tried = trial::of(&file, os).await;
-        // Who asked may have gone away: the wish stands.
+        // The upgrade proceeds even if the client has disconnected.
         match tried {
             Ok(file) => {
                 let _ = answer.send(Ok(()));
@@ -320,12 +330,13 @@ async fn upgraded(mut wishes: UnboundedReceiver<Upgrade>, os: &Os) -> Successor 
     }
 }
 
-/// What this daemon runs.
+/// The trees that this daemon starts with.
 struct Begun {
     plans: Vec<Plan>,
     warnings: Vec<Diagnostic>,
     applied: Applied,
-    /// It goes on where another daemon was, though nothing may run just now: on a node that stands by, in a back-off.
+    /// Whether this daemon continues an earlier daemon's run. That can be so with no service running, as on a
+    /// standby node or during a backoff.
     follows: bool,
 }
 
@@ -334,9 +345,12 @@ fn as_applied(applied: &Applied) -> Result<(Vec<Plan>, Vec<Diagnostic>), Failure
     trees::read(files, &applied.options_as_seen())
 }
 
-/// The trees: after an earlier daemon of the same keeper what that one had applied; else what lies on the disk. Services
-/// that are found running are compared as if by an apply, so with the environment and the host their run began with:
-/// another login, or another invocation by systemd, is no reason to restart them.
+/// Loads the trees. A daemon that follows another under the same keeper uses the saved copy of the applied
+/// files; any other daemon reads the files on disk.
+///
+/// Services that are found running are compared with the files as in an apply. The files are then read with
+/// the environment and host name that the run started with, so that a different login or systemd invocation
+/// restarts nothing.
 fn begin(args: &Args, running: bool) -> Result<Begun, Failure> {
     let earlier = Applied::kept(&args.run);
     if let Some(applied) = earlier.as_ref().filter(|earlier| earlier.is_ours()) {
@@ -368,13 +382,15 @@ fn begin(args: &Args, running: bool) -> Result<Begun, Failure> {
         if !running {
             return Err(Failure::new(Code::TryAgain, message));
         }
-        // What runs needs somebody who looks after it, on a full disk too. The next daemon reads anew.
+        // Running services need supervision even if the disk is full. The next daemon will read the tree
+        // files again.
         say(message);
     }
     Ok(Begun { plans, warnings, applied, follows: running })
 }
 
-/// A tree file was spoilt before the keeper died: what runs needs somebody who looks after it all the same.
+/// Falls back to the last applied configuration if the tree files have become invalid, because running
+/// services still need supervision.
 fn as_before(earlier: Option<Applied>, failure: Failure) -> Result<Begun, Failure> {
     let Some((applied, (plans, _))) = earlier.and_then(|earlier| {
         let plans = as_applied(&earlier).ok()?;
@@ -383,19 +399,19 @@ fn as_before(earlier: Option<Applied>, failure: Failure) -> Result<Begun, Failur
         return Err(failure);
     };
     say("the last applied configuration stays in effect; fix the file, then run woodward apply");
-    // Without it the next daemon comes here again.
+    // If saving fails, the next daemon takes this fallback too.
     let _ = applied.keep();
     Ok(Begun { plans, warnings: Vec::new(), applied, follows: true })
 }
 
-/// What holds for this daemon. One that follows another must not fail because a file was spoilt meanwhile: it goes on
-/// with what the last one had, and says so.
+/// Loads the settings. If they have become invalid, a daemon that follows another uses the previous daemon's
+/// settings, and also returns a warning.
 fn settings(args: &Args, follows: bool) -> Result<(Loaded, Option<String>), Failure> {
     let kept = args.run.join("settings.json");
     let why = match settings::load(&args.set) {
         Ok(loaded) => {
-            // Without it the next daemon would end on a spoilt file, and the keeper try again until it is mended.
-            // In one stroke: a full disk leaves what the last one had.
+            // Save a copy. Without it, an invalid settings file would make every later daemon exit until the
+            // file is fixed. The write is atomic, so a full disk leaves the previous copy intact.
             let new = kept.with_extension("new");
             let write = |json| std::fs::write(&new, json).and_then(|()| std::fs::rename(&new, &kept));
             let _ = serde_json::to_vec(&loaded.said).map(write);
@@ -410,7 +426,7 @@ fn settings(args: &Args, follows: bool) -> Result<(Loaded, Option<String>), Fail
     }
 }
 
-/// Who is let in besides the owner.
+/// Returns the Unix group that may use the control socket in addition to its owner.
 fn group(settings: &Settings) -> Result<Option<Gid>, Failure> {
     let name = &settings.socket_group;
     if name.is_empty() {
@@ -427,7 +443,7 @@ fn group(settings: &Settings) -> Result<Option<Gid>, Failure> {
     }
 }
 
-/// What this daemon goes by: the settings, and the places that follow from them and from flags.
+/// Returns the settings in effect, followed by the paths that are derived from them and from flags.
 fn used(args: &Args, mut all: Vec<Setting>) -> Vec<Setting> {
     let text = |path: Option<&PathBuf>| path.map(|path| path.display().to_string()).unwrap_or_default();
     let places =
@@ -441,8 +457,8 @@ fn used(args: &Args, mut all: Vec<Setting>) -> Vec<Setting> {
     all
 }
 
-/// A record of messages that were not obeyed: of the first, the second, the fourth and so on, so that a flood of them
-/// floods nothing else.
+/// Returns a callback that records ignored sd_notify messages. It records only the 1st, 2nd, 4th, 8th and so
+/// on, so that a flood cannot fill the history.
 fn report_unauthorized(record: Record) -> impl FnMut(UnauthorizedSender) + Send {
     let mut count = 0u64;
     move |UnauthorizedSender { pid, uid }| {
@@ -457,7 +473,8 @@ fn report_unauthorized(record: Record) -> impl FnMut(UnauthorizedSender) + Send 
     }
 }
 
-/// The exit code: of the first essential child, else 1 if a tree gave up.
+/// Returns woodward's exit code: that of the first essential child, otherwise 1 if a tree gave up, otherwise
+/// 0.
 fn code(ends: &Ends) -> u8 {
     let essential = ends.iter().find_map(|(_, how)| match how {
         TreeEnd::Essential(exit) => Some(*exit),
@@ -474,7 +491,8 @@ fn code(ends: &Ends) -> u8 {
     }
 }
 
-/// Resolves when this node's part in a cluster has failed: what runs goes on, and the next daemon takes the part up again.
+/// Resolves if this node's cluster task fails. Services keep running, and the next daemon rejoins the
+/// cluster.
 async fn failed(joined: &mut Option<Joined>) {
     match joined {
         Some(joined) => joined.failed().await,
@@ -482,8 +500,8 @@ async fn failed(joined: &mut Option<Joined>) {
     }
 }
 
-/// The first signal stops everything in order, the second kills; a node leaves its cluster first. Returns when there is
-/// no keeper any more.
+/// Handles the signals that the keeper forwards. The first stop signal makes the node leave its cluster and
+/// starts an orderly shutdown; the second kills everything. Returns when the keeper has exited.
 async fn obey(
     handle: Handle,
     mut signals: UnboundedReceiver<i32>,
@@ -542,16 +560,17 @@ async fn obey(
                 if told {
                     say(format_args!("waiting for {waited_for}; send the signal again to kill"));
                 }
-                // Nobody was just being stopped, or the view does not show it yet.
+                // Try again later, in case no service was stopping or the view did not show it yet.
                 patience.as_mut().reset(tokio::time::Instant::now() + TIMEOUT);
             }
         }
     }
 }
 
-/// SIGHUP: every tree from where it was read last. What comes of it is said, and whoever started woodward told.
+/// Handles SIGHUP: applies every tree again from the file it was last read from, prints the result and
+/// notifies the service manager.
 async fn reload(handle: Handle, os: Os, known: Arc<(Vec<Flag>, Vec<Setting>)>) {
-    // Whoever sent the signal takes no answer that is older than it.
+    // systemd ignores a `RELOADING=1` whose timestamp is older than its signal.
     let now = NotifyState::monotonic_usec_now();
     os.notify(&[Some(NotifyState::Reloading), now.ok()].into_iter().flatten().collect::<Vec<_>>());
     match handle.apply(None, Vec::new(), false, Who { by: "SIGHUP".to_owned(), text: None }).await {
@@ -559,7 +578,7 @@ async fn reload(handle: Handle, os: Os, known: Arc<(Vec<Flag>, Vec<Setting>)>) {
             for reload in reloads {
                 say(format_args!("applied {}: {}", reload.forecast.tree, reload.forecast.count()));
                 if let Some(done) = reload.done {
-                    // A tree that ends meanwhile says so itself.
+                    // A tree that terminates in the meantime reports that itself.
                     let _ = done.await;
                 }
             }
@@ -573,12 +592,12 @@ async fn reload(handle: Handle, os: Os, known: Arc<(Vec<Flag>, Vec<Setting>)>) {
         }
     }
     let told = tokio::task::spawn_blocking(move || tell_of_settings(&known.0, &known.1));
-    // It waits for nothing but a disk.
+    // The task only reads the settings files.
     let _ = told.await;
     os.notify(&[NotifyState::Ready]);
 }
 
-/// A daemon reads its settings when it begins: whoever has changed some and reloads is told who will go by them.
+/// Warns about settings that have changed on disk, because a daemon reads its settings only at startup.
 fn tell_of_settings(flags: &[Flag], known: &[Setting]) {
     match settings::load(flags) {
         Ok(Loaded { said, .. }) => {
@@ -597,7 +616,7 @@ fn tell_of_settings(flags: &[Flag], known: &[Setting]) {
     }
 }
 
-/// The children that are being stopped: `acs/a, acs/b and 7 more`.
+/// Lists the services that are stopping, for example `acs/a, acs/b, acs/c and 7 more`.
 fn waited_for(handle: &Handle) -> String {
     let view = handle.view();
     let mut rows = view.rows().filter(|row| row.state == State::Stopping && row.strategy.is_none());
@@ -608,12 +627,13 @@ fn waited_for(handle: &Handle) -> String {
     }
 }
 
-/// Tells whoever started woodward how things are, and asks for time while they are not yet, or no more, up.
+/// Reports the status to the service manager with sd_notify, and extends its timeout while services are
+/// starting or stopping.
 async fn tell(handle: Handle, os: Os) {
     let mut facts = handle.record().follow_facts();
     let mut last = String::new();
     loop {
-        // The view comes a little after the facts, and there may be no other fact for days.
+        // The view lags slightly behind the events, and the next event may not come for days.
         handle.caught_up().await;
         let (line, settled) = head(&handle);
         if line != last {
@@ -625,12 +645,12 @@ async fn tell(handle: Handle, os: Os) {
         }
         let fact = facts.recv();
         if settled {
-            // An overrun is news as well; a closed channel is the end.
+            // A lagged receiver also means that something changed. Only a closed channel ends the loop.
             if matches!(fact.await, Err(tokio::sync::broadcast::error::RecvError::Closed)) {
                 return;
             }
         } else {
-            // Whether something happened or the time is over, there is something to say.
+            // Either an event or the timeout calls for a new notification.
             let _ = tokio::time::timeout(EXTEND, fact).await;
         }
         tokio::time::sleep(PAUSE).await;
@@ -638,8 +658,8 @@ async fn tell(handle: Handle, os: Os) {
     }
 }
 
-/// Gives memory back that only the start needed, once everything is up, or a minute later, if something will not come up; and
-/// what an apply has needed, after each of them.
+/// Returns unused memory to the OS when all services are up, or after a minute at the latest, and again after
+/// each apply.
 async fn trim(handle: Handle) {
     for _ in 0..60 {
         tokio::time::sleep(PAUSE).await;
@@ -650,12 +670,12 @@ async fn trim(handle: Handle) {
     loop {
         woodward_keeper::trim_memory();
         handle.reloaded().await;
-        // The answer is still being read.
+        // The reply to the apply is still being read.
         tokio::time::sleep(PAUSE).await;
     }
 }
 
-/// All trees in one line, and whether nothing of them is on its way up or down.
+/// Returns a one-line summary of all trees, and whether nothing is starting or stopping.
 fn head(handle: &Handle) -> (String, bool) {
     let (up, all, settled) = handle.count();
     (format!("{up} of {all} up"), settled)
@@ -682,7 +702,7 @@ mod tests {
             let begun = begin(&args(set), false).unwrap_or_else(|failure| panic!("{failure}"));
             settings(&args(set), begun.follows).map(|(_, why)| why.is_some()).map_err(|failure| failure.code)
         };
-        assert_eq!(start("chaos=perhaps"), Err(Code::Config), "nobody was there before");
+        assert_eq!(start("chaos=perhaps"), Err(Code::Config), "there is no earlier daemon");
         std::fs::remove_file(dir.path().join("applied.json")).expect("what it kept");
         assert_eq!(start("chaos=on"), Ok(false));
         assert_eq!(start("chaos=perhaps"), Ok(true));

@@ -1,17 +1,20 @@
-//! What becomes of a signal that woodward itself gets. As an init (PID 1, `run --init`) it gets all of them:
+//! Handles the signals that are sent to woodward itself. As an init process (PID 1 or `run --init`), it
+//! receives all signals:
 //!
-//! | signal | what |
+//! | Signal | Effect |
 //! |---|---|
-//! | SIGTERM, SIGINT, SIGPWR, SIGRTMIN+3 | ordered stop; once more: kill |
-//! | SIGQUIT | to the essential services that handle it; if none does: as SIGTERM |
-//! | SIGHUP | to the essential services that handle it, and every tree is read anew |
-//! | SIGTSTP, SIGTTIN, SIGTTOU, SIGCONT, a terminal's SIGWINCH | nothing: services are in sessions of their own, no terminal is theirs |
-//! | every other one | goes to the main process of each essential service that runs; without one: nothing, told once |
+//! | SIGTERM, SIGINT, SIGPWR, SIGRTMIN+3 | Starts an orderly shutdown. A second signal kills everything. |
+//! | SIGQUIT | Forwarded to the essential services that handle it. If none does, it acts like SIGTERM. |
+//! | SIGHUP | Forwarded to the essential services that handle it. Every tree file is applied again. |
+//! | SIGTSTP, SIGTTIN, SIGTTOU, SIGCONT, a terminal's SIGWINCH | Ignored, because services have their own sessions and no controlling terminal. |
+//! | any other | Forwarded to the main process of each running essential service. If there is none, it is dropped, which is recorded once. |
 //!
-//! An essential service that ends because of such a signal (well, or by it) is not restarted: everything else is stopped
-//! then, in order. That is how images of nginx (SIGQUIT), httpd (SIGWINCH) and haproxy (SIGUSR1) are stopped.
+//! If a forwarded signal kills an essential service or makes it exit successfully, the service is not
+//! restarted and everything else is stopped in order. Container images of nginx (SIGQUIT), httpd (SIGWINCH)
+//! and haproxy (SIGUSR1) are stopped that way.
 //!
-//! No init gets but SIGTERM, SIGINT, SIGPWR and SIGHUP, and passes none of them on.
+//! When woodward is not an init process, it handles only SIGTERM, SIGINT, SIGPWR and SIGHUP, and forwards
+//! none of them.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -21,15 +24,17 @@ use crate::os::clock;
 use crate::record::fact::FactLine;
 use crate::runtime::Handle;
 
-/// SIGRTMIN+3 as engines count, whatever this libc keeps for itself: the stop signal of images with systemd.
+/// SIGRTMIN+3 as container runtimes number it, regardless of this libc's SIGRTMIN. It is the stop signal of
+/// images that run systemd.
 const HALT: i32 = 37;
 
-/// Is it a request to stop everything?
+/// Returns whether the signal requests a shutdown.
 pub(super) fn stops(signal: i32) -> bool {
     matches!(signal, libc::SIGTERM | libc::SIGINT | libc::SIGPWR | HALT)
 }
 
-/// Any other signal. True: nobody handles it, and it is a request to stop everything then.
+/// Forwards a signal to the essential services. Returns `true` if it is a SIGQUIT that no service handles,
+/// which requests a shutdown.
 pub(super) async fn pass_on(handle: &Handle, signal: i32) -> bool {
     static TOLD: AtomicBool = AtomicBool::new(false);
     if matches!(signal, libc::SIGTSTP | libc::SIGTTIN | libc::SIGTTOU | libc::SIGCONT) {
@@ -37,7 +42,7 @@ pub(super) async fn pass_on(handle: &Handle, signal: i32) -> bool {
     }
     let mut reached = false;
     for path in handle.plans().iter().flat_map(|plan| essential(&plan.tree)) {
-        // The kernel knows of a service that has just been started; the view may not yet.
+        // Go through the dispatcher, because the view may not yet show a service that has just started.
         reached |= handle.pass_on(&path, signal).await;
     }
     if !reached && !matches!(signal, libc::SIGHUP | libc::SIGQUIT) && !TOLD.swap(true, Ordering::Relaxed) {
@@ -48,7 +53,7 @@ pub(super) async fn pass_on(handle: &Handle, signal: i32) -> bool {
     !reached && signal == libc::SIGQUIT
 }
 
-/// Paths of the essential workers of a tree.
+/// Returns the paths of a tree's essential services.
 fn essential(tree: &spec::Tree) -> Vec<String> {
     fn collect(above: &str, supervisor: &spec::Supervisor, into: &mut Vec<String>) {
         let spec::Children::List(children) = &supervisor.children else { return };

@@ -1,4 +1,5 @@
-//! Which trees a woodward runs, and their plans: read and checked whole before anything is bound or started.
+//! Selects and loads the trees to run. All of them are fully validated before any socket is bound or service
+//! started.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -9,7 +10,7 @@ use crate::report::{Code, Failure, say};
 use crate::settings::{Refused, Settings};
 use crate::tree::{self, Options};
 
-/// Which trees.
+/// The command-line arguments that select the trees.
 #[cfg_attr(feature = "full", derive(clap::Args))]
 pub(crate) struct Trees {
     /// Tree files [default: all files in the `trees` directory]
@@ -26,24 +27,27 @@ pub(crate) struct Trees {
     pub(crate) init: bool,
 }
 
+/// Parses a `NAME=VALUE` argument.
 pub(crate) fn variable(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     Ok((name.to_owned(), value.to_owned()))
 }
 
-/// Reads these files: the plans and the warnings. If there are errors, all is said; `Err` carries the exit code.
+/// Loads the tree files and returns their plans and warnings. If there are errors, it prints all diagnostics
+/// and fails.
 pub(crate) fn plans(trees: &Trees) -> Result<(Vec<Plan>, Vec<Diagnostic>), Failure> {
     let files = trees.files.iter().map(|file| (file.as_path(), trees.vars.as_slice()));
     read(files, &options(trees))
 }
 
-/// How they are read, but for the variables.
+/// Returns the options for reading the tree files, without the variables.
 pub(crate) fn options(trees: &Trees) -> Options {
     let options = Options::of_this_process();
     Options { init: options.init || trees.init, at: trees.at.clone(), ..options }
 }
 
-/// As above, each file with variables of its own.
+/// Like [`plans`], but each file has its own variables. It also checks that the trees do not conflict with
+/// each other.
 pub(crate) fn read<'t>(
     files: impl Iterator<Item = (&'t Path, &'t [(String, String)])>,
     options: &Options,
@@ -86,7 +90,8 @@ pub(crate) fn read<'t>(
     Ok((plans, all))
 }
 
-/// Refuses a `strict` group on a host that does not offer what it asks for, and says which failure would split it.
+/// Fails if this host does not meet the requirements of a `strict` failover group. The error names the faults
+/// that could cause split brain.
 pub(crate) fn strict(plans: &[Plan], settings: &Settings) -> Result<(), Failure> {
     let splits: Vec<String> = plans.iter().flat_map(|plan| splits(plan, settings)).collect();
     match splits.is_empty() {
@@ -99,7 +104,7 @@ pub(crate) fn strict(plans: &[Plan], settings: &Settings) -> Result<(), Failure>
     }
 }
 
-/// What keeps a `strict` group from this host.
+/// Returns a message for each fault that could cause split brain in a `strict` failover group on this host.
 pub(crate) fn splits(plan: &Plan, settings: &Settings) -> Vec<String> {
     let Some(failover) = &plan.failover else { return Vec::new() };
     let watchdog = !settings.watchdog_device.as_os_str().is_empty();
@@ -108,12 +113,12 @@ pub(crate) fn splits(plan: &Plan, settings: &Settings) -> Vec<String> {
     splits.map(|split| format!("{} is strict, and {split}", plan.tree.id)).collect()
 }
 
-/// Settings that cannot be used, for who would start something by them.
+/// Converts invalid settings into the failure of a command that starts services.
 pub(crate) fn refused(refused: Refused) -> Failure {
     wrong(&refused, |errors| format!("cannot run: {errors} in the settings; nothing was started"))
 }
 
-/// The same for who only wants to know what they say.
+/// Converts invalid settings into the failure of a command that only reads them.
 #[cfg(feature = "full")]
 pub(crate) fn unread(refused: Refused) -> Failure {
     wrong(&refused, |errors| format!("cannot read the settings: {errors}"))

@@ -1,7 +1,9 @@
-//! `woodward trial`, hidden: what a file has to do before it may take over, and the daemon's side of it.
+//! The trial run that a new binary must pass before an upgrade: the hidden command `woodward trial`, and the
+//! daemon's code that runs it.
 //!
-//! The trial runs with the arguments the daemon would get. It reads settings and trees as the daemon will, and the
-//! keeper's table as the keeper will, and says in which language; it starts and changes nothing.
+//! The trial gets the same arguments as the daemon. It reads the settings, the trees and the keeper's table
+//! as the new daemon and keeper would, and prints its keeper protocol version. It starts nothing and changes
+//! nothing.
 
 use std::fs::{File, OpenOptions};
 use std::io::Read;
@@ -20,36 +22,37 @@ use crate::os::{ExitStatus, Launch, Os, ProcessEvent, Program, Role, clock};
 use crate::plan::{Identity, KillMode, Stdin};
 use crate::report::{self, Code, Failure, end};
 
-/// A file that takes longer is refused.
+/// A binary whose trial takes longer than this is rejected.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// What its process is called; no child can be called so.
+/// The path of the trial's process in the keeper. No child can have a path that starts with `+`.
 const NAME: &str = "+upgrade";
-/// Begins the line that a successful trial ends with.
+/// The start of the last line that a successful trial prints.
 const READY: &str = "woodward can take over:";
 
-/// The line before it; without that it is the first release, which looks for services in other control groups.
+/// The line printed before [`READY`]. A binary that omits it is the first release, which uses a different
+/// cgroup layout.
 const FINDS: &str = "woodward finds services in groups of their own";
 
-/// A file that may take over.
+/// A binary that has passed its trial run.
 pub struct Successor {
-    /// Exactly the one that was tried.
+    /// The open file that was tested, even if its path now names another file.
     pub file: OwnedFd,
-    /// It looks for services in the control groups of the first release.
+    /// Whether the binary expects services in the cgroup layout of the first release.
     pub is_first_release: bool,
 }
 
-/// Says whether this file could take over.
+/// Runs `woodward trial`, which checks whether this binary could take over.
 pub fn run(args: super::Args) -> ExitCode {
     end(super::could_run(&args).and_then(|()| {
         let table = woodward_keeper::look(&args.run);
-        let failed = |e| Failure::new(Code::Failed, format!("cannot take over: the keeper's table: {e}"));
+        let failed = |e| Failure::new(Code::Failed, format!("cannot take over: cannot read the keeper's process table: {e}"));
         table.map_err(failed)?;
         report::print(&format!("{FINDS}\n{READY} {}\n", woodward_keeper::LANGUAGE));
         Ok(Code::Done)
     }))
 }
 
-/// Runs the trial of `file`: the open file if it may take over, else why not.
+/// Runs the trial of the binary `file`. Returns the open file if it can take over, and the reason otherwise.
 pub async fn of(file: &Path, os: &Os) -> Result<Successor, Problem> {
     let cannot = |why: String| Problem::new(1, format!("cannot upgrade to {}: {why}", file.display()));
     let path = file.to_owned();
@@ -66,10 +69,10 @@ pub async fn of(file: &Path, os: &Os) -> Result<Successor, Problem> {
     }
     let (reader, writer) =
         nix::unistd::pipe2(OFlag::O_CLOEXEC | OFlag::O_NONBLOCK).map_err(|e| cannot(e.to_string()))?;
-    // Exactly the file that will be executed, whatever gets its name meanwhile.
+    // Execute the open file, so that a rename in the meantime cannot substitute another binary.
     let program = format!("/proc/{}/fd/{}", std::process::id(), opened.as_raw_fd());
     let name = (program.clone(), file.display().to_string());
-    // What is in another encoding may end the trial, and never this daemon.
+    // An argument that is not UTF-8 may make the trial fail, but must not make this daemon panic.
     let arguments = std::env::args_os().skip(2).map(|word| word.to_string_lossy().into_owned());
     let (sender, mut events) = tokio::sync::mpsc::unbounded_channel();
     let generation = clock::wall();
@@ -93,7 +96,7 @@ pub async fn of(file: &Path, os: &Os) -> Result<Successor, Problem> {
         descriptors: Vec::new(),
         kill: KillMode::Group,
         sink: Box::new(move |event| {
-            // Nobody listens any more when it was given up.
+            // The receiver is gone if the trial timed out.
             let _ = sender.send(event);
         }),
     });

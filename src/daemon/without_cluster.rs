@@ -1,4 +1,4 @@
-//! In place of [`member`](member.rs) in the small build: no cluster can be taken part in.
+//! Replaces `member.rs` in the small build, which cannot join a cluster.
 
 use std::convert::Infallible;
 use std::path::Path;
@@ -11,10 +11,10 @@ use crate::runtime::Handle;
 use crate::runtime::groups::Groups;
 use crate::settings::Settings;
 
-/// There is none.
+/// An uninhabited stand-in for a node that is ready to join.
 pub(super) struct Member(Infallible);
 
-/// As above.
+/// An uninhabited stand-in for a node that has joined.
 pub(super) struct Joined {
     pub(super) handle: Infallible,
 }
@@ -27,8 +27,8 @@ pub(super) async fn of(
     _: &Path,
 ) -> Result<Option<Member>, Failure> {
     let Some(group) = plans.iter().find(|plan| plan.failover.is_some()) else { return Ok(None) };
-    let message = format!("cannot run {}: the small build has no [failover]", group.tree.id);
-    Err(Failure::new(Code::Config, message).hint("the full build, or failover = false in a layer"))
+    let message = format!("cannot run {}: the small build does not support [failover]", group.tree.id);
+    Err(Failure::new(Code::Config, message).hint("use the full build, or set failover = false in a layer"))
 }
 
 impl Member {

@@ -1,4 +1,4 @@
-//! Conditions and checks of children, among them closures of this program.
+//! Readiness probes and health checks, including those that are closures of the embedding program.
 
 use std::fmt::{self, Debug, Display};
 use std::future::Future;
@@ -8,7 +8,9 @@ use std::time::Duration;
 use crate::plan::{Check, Health, Probe};
 use crate::runtime::task::{Ask, OWN};
 
-/// A check that is a closure of this program: [`check()`]. Times are for [`Child::health`](super::Child::health) alone.
+/// A readiness or health check that calls a closure. Create it with [`check()`].
+///
+/// The timing methods apply only when it is passed to [`Child::health`](super::Child::health).
 #[derive(Clone)]
 pub struct OwnCheck {
     ask: Ask,
@@ -18,26 +20,31 @@ pub struct OwnCheck {
     start_after: Duration,
 }
 
-/// When a child counts as ready: a [`Probe`], or a closure of this program by [`check()`].
+/// A readiness condition for [`Child::ready`](super::Child::ready). It converts from a [`Probe`] or from the
+/// result of [`check()`].
 #[derive(Clone, Debug)]
 pub struct Condition(pub(super) Asked<Probe>);
 
-/// What a child is asked while it runs: a [`Health`], or a closure of this program by [`check()`].
+/// A health check for [`Child::health`](super::Child::health). It converts from a [`Health`] or from the
+/// result of [`check()`].
 #[derive(Clone, Debug)]
 pub struct Checks(pub(super) Asked<Health>);
 
-/// With the closure, if it is one.
+/// The definition of a probe or health check, with its closure if it has one.
 #[derive(Clone)]
 pub(super) struct Asked<T> {
     pub(super) what: T,
     pub(super) own: Option<Ask>,
 }
 
-/// A check that is a closure. It runs in the runtime that [`Builder::start`](super::Builder::start) was called in; its error
-/// says in one clause what is wrong, and `status` and `why` show it.
+/// Creates a readiness or health check from an async closure. The check passes if the closure returns `Ok`.
 ///
-/// Asked for its health, a child gets this check every 10 s, each time with 3 s to answer, and hangs after 3 misses in a row;
-/// the methods of [`OwnCheck`] change that.
+/// The closure runs on the runtime in which [`Builder::start`](super::Builder::start) was called. A panic
+/// counts as a failed check. Keep the error message to one short line, because `woodward status` and
+/// `woodward why` show it.
+///
+/// As a health check, it runs every 10 s with a timeout of 3 s, and the child is unhealthy after 3
+/// consecutive failures. The methods of [`OwnCheck`] change these defaults.
 pub fn check<F, E>(ask: impl Fn() -> F + Send + Sync + 'static) -> OwnCheck
 where
     F: Future<Output = Result<(), E>> + Send + 'static,
@@ -64,25 +71,25 @@ where
 }
 
 impl OwnCheck {
-    /// From the beginning of one check to that of the next.
+    /// Sets the interval from the start of one health check to the start of the next. The default is 10 s.
     pub fn every(mut self, time: Duration) -> OwnCheck {
         self.every = time;
         self
     }
 
-    /// How long one answer may take.
+    /// Sets how long one health check may take before it counts as failed. The default is 3 s.
     pub fn timeout(mut self, time: Duration) -> OwnCheck {
         self.timeout = time;
         self
     }
 
-    /// So many misses in a row mean that the child hangs; at least 1.
+    /// Sets how many consecutive failures make the child unhealthy. The default is 3, and the minimum is 1.
     pub fn misses(mut self, misses: u32) -> OwnCheck {
         self.misses = misses.max(1);
         self
     }
 
-    /// From readiness to the first check.
+    /// Sets a delay between the child becoming ready and its first health check. By default, there is none.
     pub fn start_after(mut self, time: Duration) -> OwnCheck {
         self.start_after = time;
         self
@@ -115,7 +122,7 @@ impl From<OwnCheck> for Checks {
     }
 }
 
-/// How a closure stands in a plan.
+/// Returns the probe that represents a closure in a plan: a command of the form `@NAME`.
 fn own(name: &str) -> Probe {
     Probe::Exec(vec![format!("{OWN}{name}")])
 }

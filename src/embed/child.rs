@@ -1,5 +1,4 @@
-//! Children, as a program says them. Defaults are OTP's: `permanent`, 5 s to stop, `one_for_one`, 1 restart in 5 s, a
-//! child that cannot start fails its supervisor.
+//! Builders for services, tasks and supervisors, and their conversion into a plan. The defaults are OTP's.
 
 use std::fmt::{self, Debug};
 use std::future::Future;
@@ -17,7 +16,11 @@ use crate::runtime::branch::Branch;
 use crate::runtime::task::{Ask, Body, Context, OWN, Outcome, Tasks};
 use spec::{AutoShutdown, Backoff, Exhausted, InitialStart, Order, Restart, Shutdown, Strategy};
 
-/// A child of a supervisor: a [`Service`], a [`Task`], or a [`Supervisor`] again.
+/// The definition of a child of a supervisor. Use it through the aliases [`Service`], [`Task`] and
+/// [`Supervisor`].
+///
+/// Each child has an ID, which must be unique among its siblings and may contain ASCII letters, digits and
+/// `_.:@-`. The IDs from the root down form the child's path, such as `site/cameras/left`.
 #[derive(Clone, Debug)]
 pub struct Child<K> {
     id: String,
@@ -30,35 +33,39 @@ pub struct Child<K> {
     is: K,
 }
 
-/// An OS process.
+/// A child that is an operating system process.
 pub type Service = Child<Process>;
-/// A future of this program.
+/// A child that is an async function of your program.
+///
+/// The function is called at each start and receives a [`Context`]. Returning `Ok` is a normal exit, and an
+/// error or a panic is a crash.
 pub type Task = Child<Routine>;
-/// A supervisor, with children of its own.
+/// A child that starts, restarts and stops children of its own. The root of a tree is also a supervisor.
 pub type Supervisor = Child<Group>;
 
-/// What a [`Service`] is.
+/// The type parameter of [`Child`] for a [`Service`].
 #[derive(Clone, Debug)]
 pub struct Process(Work);
 
-/// What a [`Task`] is.
+/// The type parameter of [`Child`] for a [`Task`].
 #[derive(Clone)]
 pub struct Routine {
     body: Body,
     work: Box<Work>,
 }
 
-/// What a service and a task have in common.
+/// The configuration that services and tasks have in common.
 #[derive(Clone, Default)]
 #[doc(hidden)]
 pub struct Work {
     plan: WorkerPlan,
     worker: spec::Worker,
-    /// Closures, by the name they have in the plan.
+    /// The check closures, each with its name in the plan.
     checks: Vec<(String, Ask)>,
 }
 
-/// A [`Service`] or a [`Task`]: what can be ready, and be asked for its health.
+/// Implemented by the kinds of child that can have readiness and health checks: those of [`Service`] and
+/// [`Task`].
 pub trait Worker {
     #[doc(hidden)]
     fn work(&mut self) -> &mut Work;
@@ -76,21 +83,21 @@ impl Worker for Routine {
     }
 }
 
-/// What a [`Supervisor`] is.
+/// The type parameter of [`Child`] for a [`Supervisor`].
 #[derive(Clone, Debug)]
 pub struct Group {
     flags: spec::Supervisor,
     children: Vec<AnyChild>,
 }
 
-/// A child of any kind.
+/// A child of any kind. Services, tasks and supervisors all convert into it.
 #[derive(Clone, Debug)]
 pub enum AnyChild {
-    /// An OS process.
+    /// An operating system process.
     Service(Box<Service>),
-    /// A future.
+    /// An async function of your program.
     Task(Task),
-    /// A supervisor.
+    /// A nested supervisor.
     Supervisor(Supervisor),
 }
 
@@ -108,37 +115,44 @@ impl<K> Child<K> {
         }
     }
 
-    /// Free text for `status`.
+    /// Sets a free-text description of the child.
     pub fn description(mut self, text: impl Into<String>) -> Self {
         self.description = Some(text.into());
         self
     }
 
-    /// When it is restarted; default `permanent`.
+    /// Sets the restart type, which decides after which exits the child is restarted. The default is
+    /// [`Restart::Permanent`].
     pub fn restart(mut self, restart: Restart) -> Self {
         self.restart = restart;
         self
     }
 
-    /// Its normal exit counts for the supervisor's `auto_shutdown`.
+    /// Marks the child as significant, so that its normal exit can shut its supervisor down (see
+    /// [`Child::auto_shutdown`]).
+    ///
+    /// The child must not be permanent, and its supervisor must have automatic shutdown enabled.
     pub fn significant(mut self) -> Self {
         self.significant = true;
         self
     }
 
-    /// How it is stopped; default 5 s, of a supervisor `infinity`.
+    /// Sets how long the child may take to stop before it is killed. The default is 5 s, or
+    /// [`Shutdown::Infinity`] for a supervisor.
     pub fn shutdown(mut self, shutdown: Shutdown) -> Self {
         self.shutdown = shutdown;
         self
     }
 
-    /// Siblings that must be ready before it starts; the supervisor's order is then by dependencies.
+    /// Names the siblings, by ID, that must be ready before this child starts.
+    ///
+    /// If any child uses this, its supervisor starts its children in dependency order instead of list order.
     pub fn after<I: Into<String>>(mut self, siblings: impl IntoIterator<Item = I>) -> Self {
         self.after.extend(siblings.into_iter().map(Into::into));
         self
     }
 
-    /// Delays between restarts; default: none, as in OTP.
+    /// Sets the delays between restarts. By default, a child is restarted at once, as in OTP.
     pub fn backoff(mut self, backoff: Backoff) -> Self {
         self.backoff = Some(backoff);
         self
@@ -158,8 +172,10 @@ impl<K> Child<K> {
 }
 
 impl<K: Worker> Child<K> {
-    /// When it counts as ready, and how long it may take; default: as soon as it is started. Siblings behind it wait for
-    /// that.
+    /// Sets the readiness condition, and how long the child may take to meet it. Siblings that start after
+    /// this child wait until it is ready.
+    ///
+    /// By default, a child is ready as soon as it has started.
     pub fn ready(mut self, condition: impl Into<Condition>, within: Duration) -> Self {
         let Condition(condition) = condition.into();
         let work = self.is.work();
@@ -169,8 +185,11 @@ impl<K: Worker> Child<K> {
         self
     }
 
-    /// What it is asked while it is ready. One that hangs is stopped and decided upon like one that crashed. A child has this or
-    /// a [watchdog](Child::watchdog): the last one said holds.
+    /// Sets a health check that is repeated once the child is ready. An unhealthy child is stopped and then
+    /// treated as if it had crashed.
+    ///
+    /// A child has either a health check or a [watchdog](Child::watchdog). The later call replaces the
+    /// earlier one.
     pub fn health(mut self, checks: impl Into<Checks>) -> Self {
         let Checks(checks) = checks.into();
         let work = self.is.work();
@@ -179,8 +198,10 @@ impl<K: Worker> Child<K> {
         self
     }
 
-    /// It hangs if it is silent for so long: a task says [`Context::alive`], a service `WATCHDOG=1` (sd_notify). In place of
-    /// [`Child::health`].
+    /// Makes the child unhealthy if it sends no keep-alive for `time`. A task calls [`Context::alive`], and a
+    /// service sends `WATCHDOG=1` with sd_notify.
+    ///
+    /// This replaces any [health check](Child::health).
     pub fn watchdog(self, time: Duration) -> Self {
         let (every, timeout, start_after) = (Duration::ZERO, Duration::ZERO, Duration::ZERO);
         self.health(Health { check: Check::Watchdog(time), every, timeout, misses: 1, start_after })
@@ -188,8 +209,8 @@ impl<K: Worker> Child<K> {
 }
 
 impl Child<Process> {
-    /// A program with its arguments, executed without a shell in this program's environment. Without a slash it is looked
-    /// up in `PATH`.
+    /// Creates a service from a program and its arguments. The program runs without a shell and inherits this
+    /// program's environment. A name without a slash is looked up in `PATH`.
     pub fn new<I: Into<String>>(id: impl Into<String>, command: impl IntoIterator<Item = I>) -> Service {
         let mut environment: Vec<_> = crate::os::own_environment().collect();
         environment.sort();
@@ -206,7 +227,7 @@ impl Child<Process> {
         Child::of(id, Process(Work { plan, worker, checks: Vec::new() }), shutdown)
     }
 
-    /// A variable of its environment, besides this program's own.
+    /// Sets an environment variable of the service, in addition to those that it inherits.
     pub fn environment(mut self, name: impl Into<String>, value: impl Into<String>) -> Service {
         let (name, value) = (name.into(), value.into());
         let environment = Arc::make_mut(&mut self.is.0.plan.environment);
@@ -216,17 +237,18 @@ impl Child<Process> {
         self
     }
 
-    /// What it may do: no more rights, a `/tmp` of its own, a read-only system.
+    /// Restricts the service, for example with no new privileges, a private `/tmp` or a read-only system.
     pub fn sandbox(self, sandbox: Sandbox) -> Service {
         self.plan(|plan| plan.sandbox = sandbox)
     }
 
-    /// What it may use of the machine: memory in bytes, processors, processes. Needs control groups that this user may write.
+    /// Limits the service's memory (in bytes), CPU and number of processes. This needs cgroups that the
+    /// current user can write to.
     pub fn resources(self, resources: Resources) -> Service {
         self.plan(|plan| plan.resources = resources)
     }
 
-    /// Everything else of it.
+    /// Changes the service's [`WorkerPlan`] directly, for options that have no method of their own.
     pub fn plan(mut self, change: impl FnOnce(&mut WorkerPlan)) -> Service {
         let Work { plan, worker, .. } = &mut self.is.0;
         change(plan);
@@ -236,9 +258,12 @@ impl Child<Process> {
 }
 
 impl Child<Routine> {
-    /// A future, made anew for each start. An error or a panic is a crash, `Ok` a normal exit. Asked to stop
-    /// ([`Context::stopped`]) it has its `shutdown` time and is then dropped at its next point of waiting: what blocks
-    /// the thread cannot be ended by anybody.
+    /// Creates a task. `body` is called at each start to create a new future. `Ok` is a normal exit, and an
+    /// error or a panic is a crash.
+    ///
+    /// When the task is to stop, [`Context::stopped`] resolves. If the task is still running after its
+    /// [shutdown timeout](Child::shutdown), its future is dropped at the next `.await`. A task that blocks
+    /// its thread cannot be dropped, and is abandoned instead.
     pub fn new<F>(id: impl Into<String>, body: impl Fn(Context) -> F + Send + Sync + 'static) -> Task
     where
         F: Future<Output = Outcome> + Send + 'static,
@@ -248,13 +273,14 @@ impl Child<Routine> {
         Child::of(id, Routine { body: routine(body), work }, Shutdown::Time(Duration::from_secs(5)))
     }
 
-    /// It is ready when it says so by [`Context::ready`], within this time; default: at once.
+    /// Makes the task ready only when it calls [`Context::ready`], which it must do `within` this time. By
+    /// default, a task is ready as soon as it has started.
     pub fn notifies(self, within: Duration) -> Task {
         self.ready(Probe::Notify, within)
     }
 }
 
-/// What a task does, as the kernel wants it.
+/// Boxes a task function for the dispatcher.
 pub(super) fn routine<F>(body: impl Fn(Context) -> F + Send + Sync + 'static) -> Body
 where
     F: Future<Output = Outcome> + Send + 'static,
@@ -263,45 +289,54 @@ where
 }
 
 impl Child<Group> {
-    /// A supervisor without children yet.
+    /// Creates a supervisor without children.
     pub fn new(id: impl Into<String>) -> Supervisor {
         let flags = spec::Supervisor::default();
         Child::of(id, Group { flags, children: Vec::new() }, Shutdown::Infinity)
     }
 
-    /// The next child, in start order.
+    /// Appends a child. Children start in the order in which they are added, and stop in reverse order.
     pub fn child(mut self, child: impl Into<AnyChild>) -> Supervisor {
         self.is.children.push(child.into());
         self
     }
 
-    /// What the end of a child does to its siblings; default `one_for_one`. Under `simple_one_for_one` the one child is the
-    /// template of instances, none of which runs until [`Control::start_instance`](super::Control::start_instance).
+    /// Sets which siblings restart when a child exits. The default is [`Strategy::OneForOne`].
+    ///
+    /// With [`Strategy::SimpleOneForOne`], the supervisor must have exactly one service or task, which serves
+    /// as a template. Nothing runs until you call
+    /// [`Control::start_instance`](super::Control::start_instance).
     pub fn strategy(mut self, strategy: Strategy) -> Supervisor {
         self.is.flags.strategy = strategy;
         self
     }
 
-    /// More restarts than `intensity` within `period` (whole seconds, at least 1): it gives up; default 1 in 5 s.
+    /// Sets the restart limit. The supervisor gives up after more than `intensity` restarts within `period`.
+    /// The default is 1 restart in 5 s.
+    ///
+    /// `period` is rounded down to whole seconds, with a minimum of 1 s.
     pub fn intensity(mut self, intensity: u32, period: Duration) -> Supervisor {
         self.is.flags.intensity = intensity;
         self.is.flags.period = u32::try_from(period.as_secs()).unwrap_or(u32::MAX).max(1);
         self
     }
 
-    /// Whether normal exits of significant children end it; default `never`.
+    /// Sets whether the supervisor shuts down when its [significant](Child::significant) children exit
+    /// normally. The default is [`AutoShutdown::Never`].
     pub fn auto_shutdown(mut self, auto_shutdown: AutoShutdown) -> Supervisor {
         self.is.flags.auto_shutdown = auto_shutdown;
         self
     }
 
-    /// What a child that cannot start at first means; default `fail`.
+    /// Sets what happens if a child's first start fails. The default is [`InitialStart::Fail`], which makes
+    /// the supervisor's own start fail.
     pub fn initial_start(mut self, initial_start: InitialStart) -> Supervisor {
         self.is.flags.initial_start = initial_start;
         self
     }
 
-    /// What giving up means; default `escalate`.
+    /// Sets what happens when the supervisor exceeds its restart limit. The default is
+    /// [`Exhausted::Escalate`].
     pub fn exhausted(mut self, exhausted: Exhausted) -> Supervisor {
         self.is.flags.exhausted = exhausted;
         self
@@ -338,7 +373,7 @@ impl Debug for Work {
     }
 }
 
-/// What a tree becomes: the plan; what its tasks do goes to the others.
+/// Validates a tree and converts it into a plan. Its task functions and checks are added to `tasks`.
 pub(super) fn plan(tree: &Supervisor, tasks: &mut Tasks) -> Result<Plan, BuildError> {
     let mut builder = Planner::default();
     name(&tree.id, &tree.id)?;
@@ -364,7 +399,8 @@ pub(super) fn plan(tree: &Supervisor, tasks: &mut Tasks) -> Result<Plan, BuildEr
     })
 }
 
-/// What is added below the supervisor `above`.
+/// Validates a child and converts it into a subtree that can be added below the supervisor at the path
+/// `above`.
 pub(super) fn branch(child: &AnyChild, above: &str) -> Result<Branch, BuildError> {
     let mut builder = Planner::default();
     let child = builder.child(child, above)?;
@@ -372,11 +408,12 @@ pub(super) fn branch(child: &AnyChild, above: &str) -> Result<Branch, BuildError
     Ok(Branch { workers, child: Some(child), ..branch })
 }
 
+/// Collects the plans of services, tasks and supervisors while a tree is walked.
 #[derive(Default)]
 struct Planner {
     workers: Vec<WorkerPlan>,
     supervisors: Vec<SupervisorPlan>,
-    /// Tasks and checks.
+    /// Collects the task functions and checks.
     branch: Branch,
 }
 
@@ -407,12 +444,12 @@ impl Planner {
                     let children = spec::Children::Template(Box::new(child));
                     Ok(spec::Supervisor { children, ..of.is.flags.clone() })
                 }
-                None => wrong("simple_one_for_one takes one service or task, the template".to_owned()),
+                None => wrong("simple_one_for_one needs exactly one service or task as its template".to_owned()),
             };
         }
         let unknown = |id: &&str| !children.iter().any(|child| *child.id == **id);
         if let Some(id) = children.iter().flat_map(|child| &child.after).map(|id| &**id).find(unknown) {
-            return wrong(format!("a child is after {id:?}, which does not exist"));
+            return wrong(format!("a child must start after {id:?}, which does not exist"));
         }
         if outline::is_cyclic(&children) {
             return wrong("its children have a dependency cycle".to_owned());
@@ -461,7 +498,7 @@ fn is_worker(child: &spec::Child) -> bool {
     matches!(child.kind, spec::Kind::Worker(_))
 }
 
-/// Ids are as in tree files.
+/// Checks that an ID has the same syntax as in tree files.
 fn name(id: &str, path: &str) -> Result<(), BuildError> {
     let allowed = |c: char| c.is_ascii_alphanumeric() || "_.:@-".contains(c);
     match !id.is_empty() && id.chars().all(allowed) {

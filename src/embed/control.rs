@@ -1,4 +1,4 @@
-//! A tree that runs, for whoever steers and shows it.
+//! The handle that inspects and controls a running tree.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,79 +16,93 @@ use crate::record::Who;
 use crate::record::format::is_within;
 use crate::runtime::{Closed, Handle, InstanceError};
 
-/// By whom the record says that something was asked for.
+/// The user name under which requests through this API appear in events.
 const BY: &str = "the program";
 
-/// Steers and shows a tree. Cheap to clone, for the program's own user interface; every method can be called from any thread
-/// and runtime. Paths are full: `site/cameras/left`.
+/// A handle that inspects and controls a running tree. Get it from
+/// [`Running::control`](super::Running::control).
+///
+/// It is cheap to clone, and its methods can be called from any thread and any runtime. Children are
+/// addressed by their full path, such as `site/cameras/left`.
 #[derive(Clone)]
 pub struct Control {
     pub(super) handle: Handle,
-    /// Its other end is there as long as the tree is supervised.
+    /// The sender is dropped when the tree is no longer supervised.
     pub(super) life: watch::Receiver<()>,
 }
 
-/// Why something was not done: `cannot restart site/poller: its start failed`.
+/// The error of a [`Control`] operation. It is displayed as, for example,
+/// `cannot restart site/poller: its start failed`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot {verb} {path}: {why}")]
 #[non_exhaustive]
 pub struct Refused {
-    /// What was asked for.
+    /// The operation that failed, such as `restart`.
     pub verb: &'static str,
-    /// Of whom.
+    /// The path of the child that the operation was for.
     pub path: String,
-    /// Why not, in one clause.
+    /// The reason for the failure.
     pub why: String,
 }
 
 impl Control {
-    /// Starts a child that is down; lifts a [`Control::stop_child`]. Returns when it is ready.
+    /// Starts an existing child that is down, for example after [`Control::stop_child`]. Returns when the
+    /// child is ready.
     ///
     /// # Errors
-    /// There is no such child, its start failed, or the tree is stopping.
+    /// Fails if there is no such child, if its start fails, or if the tree is stopping.
     pub async fn start_child_again(&self, path: &str) -> Result<(), Refused> {
         self.ask("start", path, path, Verb::Start).await
     }
 
-    /// Stops a child, and it stays down until somebody starts it. Returns when nothing of it runs.
+    /// Stops a child and keeps it down until [`Control::start_child_again`] is called. Returns when the child
+    /// has stopped completely.
     ///
     /// # Errors
-    /// There is no such child, or the tree is stopping.
+    /// Fails if there is no such child or if the tree is stopping.
     pub async fn stop_child(&self, path: &str) -> Result<(), Refused> {
         self.ask("stop", path, path, Verb::Stop { with_dependents: false }).await
     }
 
-    /// Restarts a child, and whom a crash of it would restart; it is not counted. Returns when it is ready.
+    /// Restarts a child, together with the siblings that its crash would restart. This does not count toward
+    /// the restart limit. Returns when the child is ready.
     ///
     /// # Errors
-    /// There is no such child, it is stopped or held, its start failed, or the tree is stopping.
+    /// Fails if there is no such child, if it is stopped or held, if its start fails, or if the tree is
+    /// stopping.
     pub async fn restart(&self, path: &str) -> Result<(), Refused> {
         self.ask("restart", path, path, Verb::Restart { only: false }).await
     }
 
-    /// From now on nothing at or below this path is restarted: for work on it by hand. `time`: for so long at most.
+    /// Suspends automatic restarts at and below `path`, for example during maintenance. Running children are
+    /// not stopped.
+    ///
+    /// The hold lasts until [`Control::release`] is called or, if given, until `time` has passed.
     ///
     /// # Errors
-    /// There is no such child, or the tree is stopping.
+    /// Fails if there is no such child or if the tree is stopping.
     pub async fn hold(&self, path: &str, time: Option<Duration>) -> Result<(), Refused> {
         let until = time.map(|time| self.handle.now() + time);
         self.ask("hold", path, path, Verb::Hold { until }).await
     }
 
-    /// The end of a hold; what ended meanwhile starts.
+    /// Ends a [hold](Control::hold), and starts the children that would have been restarted during it.
     ///
     /// # Errors
-    /// There is no such child, or the tree is stopping.
+    /// Fails if there is no such child or if the tree is stopping.
     pub async fn release(&self, path: &str) -> Result<(), Refused> {
         self.ask("release", path, path, Verb::Release).await
     }
 
-    /// Adds a child below a supervisor, behind the others, and starts it. It belongs to this run of the tree: a supervisor
-    /// that is itself restarted comes back without it.
+    /// Adds a service, task or supervisor as the last child of the supervisor at the given path, and starts
+    /// it.
+    ///
+    /// The child is not part of the tree's definition. If the supervisor itself is restarted, it comes back
+    /// without the child.
     ///
     /// # Errors
-    /// The supervisor does not run or has a child of this id, the child makes no sense, or its start failed: then it is not
-    /// there.
+    /// Fails if the supervisor is not running or already has a child with this ID, if the child is invalid,
+    /// or if its start fails. The child is not added in that case.
     pub async fn start_child(&self, supervisor: &str, child: impl Into<AnyChild>) -> Result<(), Refused> {
         let refused = |path: String, why: String| Refused { verb: "start", path, why };
         let branch = child::branch(&child.into(), supervisor)
@@ -100,11 +114,15 @@ impl Control {
         self.judge("start", &path, reply, &mut facts)
     }
 
-    /// Starts an instance of the template of a `simple_one_for_one` supervisor; its path. A service has the arguments where
-    /// its command says `${arg.name}`, a task asks for them by [`Context::argument`](super::Context::argument).
+    /// Starts an instance of the template of a `simple_one_for_one` supervisor, and returns the instance's
+    /// path.
+    ///
+    /// Each of the `arguments` is a name and a value. In a service's command, the value replaces
+    /// `${arg.NAME}`. A task reads it with [`Context::argument`](super::Context::argument).
     ///
     /// # Errors
-    /// The supervisor does not run or has no template, an argument is missing or unknown, or the start failed.
+    /// Fails if the supervisor is not running or has no template, if an argument is missing or unknown, or if
+    /// the start fails.
     pub async fn start_instance(
         &self,
         supervisor: &str,
@@ -123,10 +141,10 @@ impl Control {
         Ok(instance.unwrap_or_default())
     }
 
-    /// Stops a child and forgets it.
+    /// Stops a child and removes it from its supervisor.
     ///
     /// # Errors
-    /// There is no such child, or it is the tree itself.
+    /// Fails if there is no such child, or if `path` is the root of the tree.
     pub async fn remove_child(&self, path: &str) -> Result<(), Refused> {
         let Some((above, id)) = path.rsplit_once('/') else {
             let why = "it is the root; stop the tree instead".to_owned();
@@ -134,13 +152,14 @@ impl Control {
         };
         self.ask("remove", path, above, Verb::TerminateChild(id.into())).await?;
         match id.contains('#') {
-            // An instance is gone with its end.
+            // An instance is removed automatically when it is terminated.
             true => Ok(()),
             false => self.ask("remove", path, above, Verb::DeleteChild(id.into())).await,
         }
     }
 
-    /// Resolves when every child is up, or has done its work: true; or when the tree is over or a child has failed for good before that: false.
+    /// Waits until every child is up or has completed successfully, and returns `true`. Returns `false` if
+    /// the tree terminates first, or if a child is parked and will not be retried.
     pub async fn ready(&self) -> bool {
         let mut statuses = self.statuses();
         loop {
@@ -154,7 +173,7 @@ impl Control {
         }
     }
 
-    /// Resolves when the tree has ended, by itself or because somebody wanted it, and when nobody supervises it any more.
+    /// Waits until the tree has terminated for any reason, or is no longer supervised.
     pub async fn over(&self) {
         let mut statuses = self.statuses();
         while let Some(view) = self.next(&mut statuses).await {
@@ -164,7 +183,7 @@ impl Control {
         }
     }
 
-    /// The next status; `None`: nothing will change any more.
+    /// Returns the next status, or `None` if the tree is no longer supervised.
     async fn next(&self, statuses: &mut Statuses) -> Option<Arc<View>> {
         tokio::select! {
             biased;
@@ -173,27 +192,31 @@ impl Control {
         }
     }
 
-    /// How everything stands now; never waits.
+    /// Returns a snapshot of the state of every child, without waiting.
     pub fn status(&self) -> Arc<View> {
         self.handle.view()
     }
 
-    /// The same each time that something changes, first of all as it is now.
+    /// Returns a stream of status snapshots. It yields the current status first, and then a new one after
+    /// each change.
     pub fn statuses(&self) -> Statuses {
         Statuses { handle: self.handle.clone(), version: None }
     }
 
-    /// What happens from now on: starts, ends, restarts and why.
+    /// Returns a stream of the events from now on, such as starts, exits and restarts.
     pub fn events(&self) -> Events {
         Events { facts: self.handle.record().follow_facts(), life: self.life.clone() }
     }
 
+    /// Sends a request to the child or supervisor at `to`. `verb` and `path` are used in the error.
     async fn ask(&self, verb: &'static str, path: &str, to: &str, what: Verb) -> Result<(), Refused> {
         let mut facts = self.handle.record().follow_facts();
         let reply = self.handle.request(to, what, who()).await;
         self.judge(verb, path, reply, &mut facts)
     }
 
+    /// Converts a reply into a result. The reason for a failed start is taken from the events since the
+    /// request.
     fn judge(
         &self,
         verb: &'static str,
@@ -206,7 +229,7 @@ impl Control {
                 let facts = std::iter::from_fn(|| {
                     loop {
                         match facts.try_recv() {
-                            // Of too many the last are still there, and it is among them.
+                            // A lagged receiver still has the newest events, and the failure is among them.
                             Err(TryRecvError::Lagged(_)) => {}
                             fact => return fact.ok(),
                         }
@@ -223,7 +246,8 @@ impl Control {
     }
 }
 
-/// Up, done, or down because a person wants it so. A service that ended well and is not restarted for that has done its work.
+/// Returns whether a child is up, done or waiting for a manual start. A service that exited with 0 and is not
+/// restarted counts as done.
 fn is_settled(row: &Row) -> bool {
     let done = row.state == State::Stopped && row.held.is_none() && row.exit.as_deref() == Some("exit 0");
     row.is_as_planned() || done
@@ -233,7 +257,8 @@ fn is_over(view: &View) -> bool {
     view.rows().next().is_some_and(|root| matches!(root.state, State::Stopped | State::Parked))
 }
 
-/// Who could not be started and why, if this fact says so.
+/// Returns the path and the reason if this event reports a child's own failed start, as opposed to a failure
+/// below a supervisor.
 pub(super) fn failure(fact: &Event) -> Option<(String, String)> {
     let own = fact.kind == "start_failed" && fact.word("why") != Some("child");
     let why = fact.text.strip_prefix("start failed: ").unwrap_or(&fact.text);
@@ -244,13 +269,13 @@ fn who() -> Who {
     Who { by: BY.to_owned(), text: None }
 }
 
-/// Resolves when nobody supervises the tree any more.
+/// Resolves when the tree is no longer supervised.
 async fn end(life: &watch::Receiver<()>) {
     let mut life = life.clone();
     while life.changed().await.is_ok() {}
 }
 
-/// See [`Control::events`].
+/// A stream of events. See [`Control::events`].
 #[derive(Debug)]
 pub struct Events {
     facts: broadcast::Receiver<Arc<Event>>,
@@ -258,7 +283,8 @@ pub struct Events {
 }
 
 impl Events {
-    /// The next one; `None`: there will be none, the tree is gone. Whoever is too slow misses the oldest ones.
+    /// Waits for the next event. Returns `None` when the tree is no longer supervised. A consumer that falls
+    /// too far behind misses the oldest events.
     pub async fn next(&mut self) -> Option<Arc<Event>> {
         loop {
             let next = tokio::select! {
@@ -275,14 +301,15 @@ impl Events {
     }
 }
 
-/// See [`Control::statuses`].
+/// A stream of status snapshots. See [`Control::statuses`].
 pub struct Statuses {
     handle: Handle,
     version: Option<u64>,
 }
 
 impl Statuses {
-    /// The next one that differs from the last; changes in between are left out.
+    /// Returns the current status on the first call. Later calls wait until it has changed and return the
+    /// latest one, so intermediate states can be skipped.
     pub async fn next(&mut self) -> Arc<View> {
         if let Some(version) = self.version {
             self.handle.changed(version).await;

@@ -1,4 +1,4 @@
-//! A tree from a file, whose tasks the program fills in.
+//! Reads a tree file and matches its tasks with the functions that the program supplies.
 
 use std::path::Path;
 
@@ -7,11 +7,12 @@ use crate::plan::Plan;
 use crate::runtime::task::{Body, Tasks};
 use crate::tree::{self, Diagnostic, Options};
 
-/// Everything that is wrong with a tree file; printed as `woodward check` prints it, each with its place.
+/// The error for a tree file that is unreadable or invalid. It is displayed like the output of
+/// `woodward check`, with the location of each problem.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct ReadError {
-    /// Errors and warnings, in the order of the text.
+    /// All errors and warnings, in the order in which they occur in the file.
     pub diagnostics: Vec<Diagnostic>,
 }
 
@@ -31,7 +32,8 @@ pub(super) fn read(file: &Path, variables: &[(&str, &str)]) -> Result<Plan, Read
     reading.plan.ok_or(ReadError { diagnostics: reading.diagnostics })
 }
 
-/// Gives each task of the plan what the program has for it, by id or path. Tasks that have something keep it.
+/// Assigns each function in `bodies` to the task with that ID or path. Fails unless every task ends up with
+/// exactly one function.
 pub(super) fn fill(plan: &Plan, bodies: Vec<(String, Body)>, tasks: &mut Tasks) -> Result<(), BuildError> {
     let error = |path: &str, why: String| Err(BuildError { path: path.to_owned(), why });
     let paths = || plan.workers.iter().filter(|worker| worker.task).map(|worker| worker.path.as_str());

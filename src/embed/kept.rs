@@ -1,7 +1,8 @@
-//! Services that outlive the program: what each of them runs, for the next program to compare.
+//! Records the definition of each service that outlives the program, so that the next program can tell which
+//! ones have changed.
 //!
-//! Written before anything is started. What the program has only inherited (its own environment) does not count: another
-//! login is no reason to restart a service.
+//! The file is written before anything is started. Variables inherited from the program's own environment are
+//! left out, so that a different login restarts nothing.
 
 use std::collections::{BTreeMap, HashSet};
 use std::io::{self, Write};
@@ -13,14 +14,14 @@ use crate::runtime::applied::Applied;
 
 const FILE: &str = "services.json";
 
-/// By path what each service is made of, to be written when those run that were other ones before.
+/// The fingerprint of each service, by path. They are written once the changed services have been restarted.
 pub(super) struct Kept {
     state: PathBuf,
     services: BTreeMap<String, String>,
 }
 
-/// Says which services run something else than this plan wants. For these the next program finds what they were until
-/// [`Kept::write`]: this one may end before it has restarted them.
+/// Finds the services whose definition differs from `plan`. Their old fingerprints stay on disk until
+/// [`Fingerprints::write`], because this program may exit before it has restarted them.
 pub(super) fn compare(state: &Path, plan: &Plan) -> io::Result<(Applied, Kept)> {
     let own: HashSet<(String, String)> = crate::os::own_environment().collect();
     let services = plan.workers.iter().filter(|worker| !worker.task);
@@ -39,7 +40,7 @@ pub(super) fn compare(state: &Path, plan: &Plan) -> io::Result<(Applied, Kept)> 
 }
 
 impl Kept {
-    /// From now on the next program finds what this one has wanted.
+    /// Saves the fingerprints of this program's services for the next program.
     pub(super) fn write(&self) -> io::Result<()> {
         write(&self.state, &self.services)
     }
@@ -48,13 +49,13 @@ impl Kept {
 fn write(state: &Path, services: &BTreeMap<String, String>) -> io::Result<()> {
     let new = state.join(format!("{FILE}.new"));
     let mut options = std::fs::OpenOptions::new();
-    // Its owner's alone: values of the environment are in it.
+    // Only the owner may read the file, because it contains environment values.
     let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&new)?;
     file.write_all(&serde_json::to_vec(services)?)?;
     std::fs::rename(new, state.join(FILE))
 }
 
-/// What a process is made of.
+/// Returns a text that covers the parts of a service's definition whose change requires a restart.
 fn description(worker: &WorkerPlan, own: &HashSet<(String, String)>) -> String {
     let given: Vec<_> = worker.environment.iter().filter(|variable| !own.contains(*variable)).collect();
     let WorkerPlan { command, identity, working_directory, directories, stdin, sandbox, listen, .. } = worker;

@@ -1,7 +1,17 @@
-//! woodward inside another program: one tree of services and tasks, by OTP's rules and with OTP's defaults.
+//! Runs a supervision tree inside your own program, with the rules and defaults of Erlang/OTP.
 //!
-//! A *service* is an OS process, a *task* a future of this program; both are children of equal right, under supervisors
-//! that restart, order and escalate. Built in the program:
+//! A tree has three kinds of children:
+//!
+//! * A [`Service`] is an operating system process.
+//! * A [`Task`] is an async function of your program.
+//! * A [`Supervisor`] starts its children in order and restarts them when they exit. If they crash too often,
+//!   it gives up and the failure escalates to its parent.
+//!
+//! Services and tasks follow the same rules and can be mixed freely. Pass the root supervisor to a
+//! [`Builder`] and start it to get a [`Running`] tree. A [`Control`] inspects and changes that tree from
+//! anywhere in the program.
+//!
+//! # Example
 //!
 //! ```
 //! use std::time::Duration;
@@ -9,7 +19,7 @@
 //!
 //! # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
 //! async fn ping() -> Result<(), std::io::Error> {
-//!     Ok(()) // asks the mount where it is
+//!     Ok(()) // A real check would query the telescope mount.
 //! }
 //! let second = Duration::from_secs(1);
 //! let mount = Service::new("mount", ["sleep", "1000"])
@@ -17,21 +27,22 @@
 //!     .health(check(ping).every(second).misses(3));
 //! let poller = Task::new("poller", |task| async move {
 //!     loop {
-//!         task.alive();
+//!         task.alive(); // Feed the watchdog.
 //!         tokio::select! {
-//!             () = tokio::time::sleep(Duration::from_millis(100)) => {} // reads an encoder
+//!             () = tokio::time::sleep(Duration::from_millis(100)) => {} // Do the work here.
 //!             () = task.stopped() => return Ok(()),
 //!         }
 //!     }
 //! });
+//! // With `RestForOne`, a crash of the mount also restarts the poller.
 //! let tree = Supervisor::new("telescope")
 //!     .strategy(Strategy::RestForOne)
 //!     .child(mount)
 //!     .child(poller.watchdog(2 * second));
-//! let running = Builder::new(tree).start().await?; // fails with "cannot start telescope/mount: ..."
+//! let running = Builder::new(tree).start().await?;
 //! assert!(running.ready().await);
 //!
-//! // While it runs, from anywhere in the program.
+//! // Control the tree while it runs.
 //! let control = running.control();
 //! control.restart("telescope/poller").await?;
 //! let camera = Task::new("camera", |task| async move { Ok(task.stopped().await) });
@@ -46,14 +57,34 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! Or read from a [tree file](Builder::read), in which `kind = "task"` marks what the program fills in.
+//! You can also load the tree from a file with [`Builder::read`]. In the file, `kind = "task"` marks the
+//! children that your program supplies.
 //!
-//! **Services end with the program**, whatever ends it: a return, `exit`, a panic, a signal, SIGKILL. Their keeper is a process
-//! of its own, this very program executed once more for that alone; it sends them SIGTERM, and SIGKILL ten seconds later.
-//! [`Builder::outlive`] is for those that shall go on, and be taken over by the next program.
+//! # Defaults
 //!
-//! **Nothing of the program is touched**: no signal handler, no child of its own is waited for, nothing global is set. The
-//! kernel has a thread of its own, so that a task that blocks its thread holds up nobody's supervision.
+//! A tree that is built in code has OTP's defaults:
+//!
+//! | Setting | Default | Method |
+//! |---|---|---|
+//! | Restart type | permanent (always restarted) | [`Child::restart`] |
+//! | Delay before a restart | none | [`Child::backoff`] |
+//! | Shutdown timeout | 5 s; unlimited for a supervisor | [`Child::shutdown`] |
+//! | Strategy | one for one | [`Child::strategy`] |
+//! | Restart limit | 1 restart in 5 s | [`Child::intensity`] |
+//! | A child's first start fails | its supervisor fails to start | [`Child::initial_start`] |
+//!
+//! # When the program exits
+//!
+//! Services stop when your program exits for any reason, including a panic or SIGKILL. Their parent is the
+//! *keeper*, a second copy of your executable that is diverted before `main` runs. When your program is gone,
+//! the keeper sends SIGTERM to the services, and SIGKILL ten seconds later. Use [`Builder::outlive`] to keep
+//! them running instead, so that the next run of the program can take them over.
+//!
+//! # Effects on your program
+//!
+//! The library sets no global state and does not reap your own child processes. It installs no signal
+//! handlers unless you call [`Running::stop_on_signals`]. Supervision runs in its own thread, so a task that
+//! blocks its thread does not delay it.
 
 mod check;
 mod child;
@@ -86,37 +117,40 @@ pub use woodward_engine::{Reply, Verb};
 use crate::plan::Plan;
 use crate::runtime::task::{Body, Tasks};
 
-/// Why a tree cannot be built.
+/// The error for an invalid tree definition, such as a duplicate ID or a dependency cycle.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot build {path}: {why}")]
 pub struct BuildError {
-    /// Path of the child.
+    /// The full path of the invalid child, or of its supervisor.
     pub path: String,
-    /// One clause.
+    /// A description of the problem.
     pub why: String,
 }
 
-/// What is to be started, and with what around it.
+/// Configures and starts a supervision tree.
+///
+/// Create a builder from a [`Supervisor`] with [`Builder::new`], or from a tree file with [`Builder::read`].
+/// Then call [`Builder::start`].
 pub struct Builder {
     tree: Tree,
-    /// What tasks of the file do, by id or path.
+    /// The functions for the tasks of a tree file, each with the ID or path of its task.
     bodies: Vec<(String, Body)>,
     tasks: Tasks,
     places: Places,
-    /// Who is to steer it before [`Builder::start`] has returned.
+    /// Receives the [`Control`] before [`Builder::start`] returns.
     steers: Option<Steers>,
 }
 
 type Steers = Box<dyn FnOnce(Control) + Send + Sync>;
 
 enum Tree {
-    /// Said by the program.
+    /// A tree that was built in code.
     Built(Box<Supervisor>),
-    /// Read from a file.
+    /// A tree that was read from a file.
     Read(Box<Plan>),
 }
 
-/// What lives beside the tree.
+/// Where the tree keeps its state, events and control socket.
 #[derive(Debug, Default)]
 struct Places {
     directory: Option<PathBuf>,
@@ -126,7 +160,7 @@ struct Places {
     console: bool,
 }
 
-/// A tree that makes sense.
+/// A validated tree that is ready to start.
 struct Prepared {
     plan: Plan,
     tasks: Tasks,
@@ -134,24 +168,32 @@ struct Prepared {
 }
 
 impl Builder {
-    /// A tree; its root supervisor gives it its name.
+    /// Creates a builder for a tree that is defined in code. The ID of the root supervisor is the name of the
+    /// tree and the first part of every path.
     pub fn new(tree: Supervisor) -> Builder {
         Builder::of(Tree::Built(Box::new(tree)))
     }
 
-    /// A tree from a file, in the format that `woodward run` takes, with that format's defaults. Children with
-    /// `kind = "task"` are this program's: see [`Builder::task`]. A probe `exec = "@ping"` is its [`Builder::check`] `ping`.
+    /// Creates a builder from a tree file in the format of `woodward run`. The defaults are those of tree
+    /// files, not OTP's.
+    ///
+    /// The file can refer to code in your program:
+    ///
+    /// * Supply each child that has `kind = "task"` with [`Builder::task`].
+    /// * Supply each probe of the form `exec = "@NAME"` with [`Builder::check`].
     ///
     /// # Errors
-    /// Everything that is wrong with the file, each with its place.
+    /// Fails if the file cannot be read or is invalid. The error lists every problem with its location.
     pub fn read(file: impl AsRef<Path>) -> Result<Builder, ReadError> {
         Builder::read_with(file, &[])
     }
 
-    /// The same with values for variables of the file: `woodward run --var`.
+    /// Like [`Builder::read`], but also sets variables of the file, as `woodward run --var` does. Each pair
+    /// is a name and a value.
     ///
     /// # Errors
-    /// Everything that is wrong with the file or the variables, each with its place.
+    /// Fails if the file cannot be read, or if the file or a variable is invalid. The error lists every
+    /// problem with its location.
     pub fn read_with(file: impl AsRef<Path>, variables: &[(&str, &str)]) -> Result<Builder, ReadError> {
         file::read(file.as_ref(), variables).map(|plan| Builder::of(Tree::Read(Box::new(plan))))
     }
@@ -160,8 +202,11 @@ impl Builder {
         Builder { tree, bodies: Vec::new(), tasks: Tasks::default(), places: Places::default(), steers: None }
     }
 
-    /// What a task of the file does; `child` is its id, or its path where two have the same. Each task of the file needs one,
-    /// and there must be a task for each: [`Builder::start`] fails otherwise.
+    /// Supplies the function for a `kind = "task"` child of a tree file. `child` is the task's ID, or its
+    /// full path if the ID is ambiguous.
+    ///
+    /// `body` is called at each start, as described for [`Task`]. [`Builder::start`] fails unless the
+    /// functions and the tasks of the file match one to one.
     pub fn task<F>(
         mut self,
         child: impl Into<String>,
@@ -174,7 +219,11 @@ impl Builder {
         self
     }
 
-    /// A check of this program, for all probes `exec = "@NAME"` of the tree; its error says in one clause what is wrong.
+    /// Registers a closure as the check for every probe `exec = "@NAME"` in the tree. Pass `name` without the
+    /// `@`.
+    ///
+    /// The check passes if it returns `Ok`. Keep the error message to one short line, because it appears in
+    /// the status and in events.
     pub fn check<F, E>(self, name: &str, ask: impl Fn() -> F + Send + Sync + 'static) -> Builder
     where
         F: Future<Output = Result<(), E>> + Send + 'static,
@@ -184,52 +233,66 @@ impl Builder {
         self
     }
 
-    /// A directory for what lives while the tree does; made if it is not there. Default: one of its own below the
-    /// system's directory for temporary files, removed in the end.
+    /// Sets the directory for the tree's run state, and creates it if necessary.
+    ///
+    /// By default, a private directory is created in the system's temporary directory and removed when the
+    /// tree has stopped.
     pub fn directory(mut self, directory: impl Into<PathBuf>) -> Builder {
         self.places.directory = Some(directory.into());
         self
     }
 
-    /// Services outlive this program, whatever ends it; the next one that names the same directory takes them over as they
-    /// are, and restarts those of which it wants something else. Only [`Running::stop`] stops them, or a SIGTERM for the
-    /// process in `keeper.pid` there; if that is killed, they end too. Tasks end with the program.
+    /// Keeps the services running when this program exits for any reason. `directory` holds their run state,
+    /// as in [`Builder::directory`].
+    ///
+    /// The next program that uses the same directory takes the services over, and restarts only those whose
+    /// definition has changed. Tasks always end with the program.
+    ///
+    /// To stop the services, call [`Running::stop`], or send SIGTERM to the keeper, whose PID is in
+    /// `keeper.pid` in that directory. Killing the keeper also terminates them.
     pub fn outlive(mut self, directory: impl Into<PathBuf>) -> Builder {
         self.places.outlives = true;
         self.directory(directory)
     }
 
-    /// Where facts are kept beyond the end of the program; default: nowhere.
+    /// Stores the event history in this directory, so that it survives the program. By default, no history is
+    /// kept.
     pub fn history(mut self, directory: impl Into<PathBuf>) -> Builder {
         self.places.history = Some(directory.into());
         self
     }
 
-    /// A socket for `woodward status --socket FILE` and the other verbs; default: none.
+    /// Opens a control socket at this path, so that commands such as `woodward status --socket FILE` work on
+    /// the tree. By default, there is no socket.
     pub fn socket(mut self, file: impl Into<PathBuf>) -> Builder {
         self.places.socket = Some(file.into());
         self
     }
 
-    /// Facts and lines of output go to standard error if there is no journal; default: they do not.
+    /// Sets whether events and service output are printed to standard error when journald is not available.
+    /// The default is `false`.
     pub fn console(mut self, console: bool) -> Builder {
         self.places.console = console;
         self
     }
 
-    /// Hands over the control as soon as there is a tree. Its tasks run before [`Builder::start`] has returned, and may ask.
+    /// Passes the [`Control`] to a callback as soon as the tree exists. Tasks run before [`Builder::start`]
+    /// returns and may need it.
     #[doc(hidden)]
     pub fn steered_by(mut self, steers: impl FnOnce(Control) + Send + Sync + 'static) -> Builder {
         self.steers = Some(Box::new(steers));
         self
     }
 
-    /// Starts the tree. Returns when every child has been started that need not wait for the readiness of another one. Must be
-    /// called inside a tokio runtime; all tasks and checks run there.
+    /// Starts the tree. It must be called inside a tokio runtime, and all tasks and checks run on that
+    /// runtime.
+    ///
+    /// It returns when every child has been started, except those that are waiting for another child to
+    /// become ready. Use [`Running::ready`] to wait for the whole tree.
     ///
     /// # Errors
-    /// A tree that makes no sense, a directory or socket that cannot be used, a first start that failed and was not to be
-    /// tried again ([`InitialStart`]): then nothing runs.
+    /// Fails if the tree is invalid, if its directory or socket cannot be used, or if a child's first start
+    /// fails and is not retried (see [`InitialStart`]). Nothing is left running in that case.
     pub async fn start(self) -> Result<Running, StartError> {
         running::start(self).await
     }

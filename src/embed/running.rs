@@ -1,13 +1,13 @@
-//! A tree that runs for this program.
+//! Starts an embedded tree and runs its supervision thread.
 //!
 //! ```text
-//! program ── tasks and checks, in the runtime that `start` was called in
-//!    ├── thread `woodward`: kernel, records, socket; nothing that a task does can hold it up
-//!    └── keeper, a process of its own (`os::hosted`) ─► services
+//! program ── tasks and checks, on the runtime in which `start` was called
+//!    ├── thread `woodward`: dispatcher, history, control socket; tasks cannot block it
+//!    └── keeper, a separate process (`os::hosted`) ─► services
 //! ```
 //!
-//! The thread ends when the tree has ended and nobody holds its [`Running`] any more; it takes the keeper, its control groups
-//! and the run state along.
+//! The thread exits when the tree has terminated and its [`Running`] has been dropped. The keeper, its
+//! cgroups and the run state go away with it.
 
 use std::cell::Cell;
 use std::fs::{self, DirBuilder};
@@ -40,58 +40,63 @@ use crate::runtime::faults::Faults;
 use crate::runtime::groups::Groups;
 use crate::runtime::{self, Ends, Handle, KernelConfig};
 
-/// How long the end of the tree waits for services that are in no plan.
+/// How long a service that was found running but is not in the tree may take to stop before it is killed.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a keeper that has nothing left to do may take to end.
+/// How long to wait for the keeper to exit once it has no services left.
 const KEEPER_ENDS: Duration = Duration::from_secs(10);
 
-/// Why a tree was not started.
+/// The error of [`Builder::start`].
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// It makes no sense.
+    /// The tree definition is invalid.
     #[error(transparent)]
     Build(#[from] BuildError),
-    /// Its socket.
+    /// The control socket could not be created.
     #[error(transparent)]
     Socket(#[from] BindError),
-    /// A child could not be started, and with it the tree: see [`InitialStart`](super::InitialStart). Nothing runs.
+    /// A child's first start failed, so the whole tree failed to start. Nothing is left running. See
+    /// [`InitialStart`](super::InitialStart).
     #[error("cannot start {path}: {why}")]
     First {
-        /// The child.
+        /// The full path of the child.
         path: String,
-        /// Why not, in one clause.
+        /// The reason why it could not be started.
         why: String,
     },
-    /// Another program has the directory of the run state.
+    /// Another program is using this run state directory.
     #[error("cannot use {}: another program is using it and supervises its services", .0.display())]
     Taken(PathBuf),
-    /// Everything else.
+    /// An I/O operation failed.
     #[error("cannot {what}: {source}")]
     Io {
-        /// What was tried.
+        /// The operation, such as `start a thread`.
         what: &'static str,
-        /// Why not.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
-/// The kernel is gone: how the tree ended is not known.
+/// The error for a tree whose supervision was lost, because the supervision thread failed or the keeper was
+/// killed. How the tree terminated is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot determine how the tree stopped: its dispatcher failed")]
 pub struct Lost;
 
-/// A tree that runs; [`Control`] has what can be asked of it. Dropped, it is told to stop, but nobody waits for that: better
-/// [`Running::stop`]. One that [outlives the program](Builder::outlive) is left alone then.
+/// A running tree, returned by [`Builder::start`]. It dereferences to [`Control`], which inspects and changes
+/// the tree.
+///
+/// Dropping it begins a shutdown but does not wait for it, so prefer [`Running::stop`]. If the tree
+/// [outlives the program](Builder::outlive), dropping it leaves the services running.
 pub struct Running {
     control: Control,
-    /// Heard of once, told as often as somebody asks.
+    /// The cached result, so that [`Running::ended`] can be called repeatedly.
     end: Option<Result<TreeEnd, Lost>>,
     ended: oneshot::Receiver<TreeEnd>,
-    /// Dropped when nobody needs the tree any more.
+    /// Dropping this sender tells the supervision thread that the tree is no longer needed.
     needed: Option<oneshot::Sender<()>>,
-    /// Dropped by the thread when everything is gone.
+    /// Closed by the supervision thread when it has finished cleaning up.
     gone: oneshot::Receiver<()>,
 }
 
@@ -107,8 +112,8 @@ pub(super) async fn start(mut builder: Builder) -> Result<Running, StartError> {
     let (going, gone) = oneshot::channel::<()>();
     let thread = std::thread::Builder::new().name("woodward".to_owned()).spawn(move || {
         let _going = going;
-        // A program in C does not ignore SIGPIPE, so a write to a client that has disconnected would kill it. The threads that
-        // this one starts inherit the mask, and the program's own threads keep theirs.
+        // A C program does not ignore SIGPIPE, so a write to a disconnected client would kill it. Threads
+        // that this one starts inherit the mask, and the program's own threads keep theirs.
         let _ = SigSet::from(Signal::SIGPIPE).thread_block();
         host(prepared, begun, unneeded, Ending { end, supervised });
     });
@@ -126,26 +131,26 @@ pub(super) async fn start(mut builder: Builder) -> Result<Running, StartError> {
             Ok(running)
         }
         Err(error) => {
-            // How it ended is what the error says.
+            // The start error already explains how the tree terminated.
             let _ = running.stop().await;
             Err(error)
         }
     }
 }
 
-/// What the thread says when the tree has begun.
+/// The message that the supervision thread sends when the dispatcher has started.
 struct Begun {
     handle: Handle,
-    /// The last fact of an earlier program.
+    /// The sequence number of the last event from an earlier program.
     known: u64,
-    /// What outlives this one.
+    /// Set if the services outlive this program.
     kept: Option<Kept>,
 }
 
-/// Who is told of the end.
+/// The channels that announce the termination of the tree.
 struct Ending {
     end: oneshot::Sender<TreeEnd>,
-    /// Dropped with the end, or with the keeper's.
+    /// Dropped when the tree terminates or the keeper is lost.
     supervised: watch::Sender<()>,
 }
 
@@ -153,7 +158,7 @@ fn failed(what: &'static str) -> impl Fn(io::Error) -> StartError {
     move |source| StartError::Io { what, source }
 }
 
-/// The thread: lives as long as anything of the tree does.
+/// The body of the supervision thread.
 fn host(
     prepared: Prepared,
     begun: oneshot::Sender<Result<Begun, StartError>>,
@@ -172,17 +177,17 @@ fn host(
         let (tree, started) = match Hosted::begin(prepared, &directory).await {
             Ok(begun) => begun,
             Err(error) => {
-                // Whoever asked may have gone away.
+                // The caller may have dropped the `start` future.
                 let _ = begun.send(Err(error));
                 return None;
             }
         };
-        // A receiver that is gone means that `unneeded` resolves at once.
+        // If the receiver is gone, `unneeded` resolves at once.
         let _ = begun.send(Ok(started));
         let keeper = tree.os.keeper();
         tree.serve(outlives, unneeded, ending, &directory.path).await.then_some(keeper)
     });
-    // Threads that wait for a name server or a disk are not waited for.
+    // Do not wait for threads that are blocked on a name server or a disk.
     runtime.shutdown_background();
     match keeper {
         Some(keeper) if keeper == std::process::id() as i32 => os::sweep(&directory.path),
@@ -191,12 +196,12 @@ fn host(
     }
 }
 
-/// What lives in the thread.
+/// The state of the supervision thread.
 struct Hosted {
     os: Os,
     handle: Handle,
     ended: oneshot::Receiver<Ends>,
-    /// Answers on the socket, if there is one.
+    /// The task that serves the control socket, if there is one.
     server: Option<JoinHandle<io::Result<()>>>,
 }
 
@@ -211,11 +216,11 @@ impl Hosted {
             Err(NoKeeper::Impossible(error)) if places.outlives => {
                 return Err(failed("start a keeper that outlives this program")(error));
             }
-            // Then it is a thread, and services end with an ordinary end of the program only.
+            // Fall back to a keeper thread. Services then stop only if the program exits in an orderly way.
             Err(NoKeeper::Impossible(_)) => os::library().map_err(failed("start the keeper's thread"))?,
         };
         let os = Os::connect(keeper, state).await.map_err(|error| match places.outlives {
-            // It serves one program at a time.
+            // A keeper serves only one program at a time.
             true => StartError::Taken(state.clone()),
             false => failed("reach the keeper")(error),
         })?;
@@ -251,7 +256,7 @@ impl Hosted {
         };
         let (handle, ended) = runtime::start(kernel_config, vec![plan]).await;
         if ended.is_empty() {
-            // Its first turn publishes the tree.
+            // Wait for the dispatcher's first turn, which publishes the tree.
             handle.changed(0).await;
         }
         let serve = |listener| tokio::spawn(serve(handle.clone(), listener, ServerConfig::default()));
@@ -260,7 +265,8 @@ impl Hosted {
         Ok((Hosted { os, handle, ended, server }, begun))
     }
 
-    /// Until the tree has ended and nobody needs it any more. False: services go on without this program.
+    /// Runs until the tree has terminated and its [`Running`] has been dropped. Returns `false` if the
+    /// services are left running without this program.
     async fn serve(
         self,
         outlives: bool,
@@ -275,7 +281,7 @@ impl Hosted {
             tokio::select! {
                 biased;
                 ends = ended => ends.ok().and_then(|ends| ends.into_iter().next()),
-                // The keeper was killed, and nobody will hear of any service again.
+                // The channel closes if the keeper is killed. No service can be observed after that.
                 () = async { while signals.recv().await.is_some() {} } => {
                     is_lost.set(true);
                     None
@@ -299,12 +305,13 @@ impl Hosted {
             };
             if is_lost.get() {
                 let state = state.to_owned();
-                // Services that nobody supervises end too. It only fails while this program ends.
+                // Kill the services, which are now unsupervised. The task fails only if this program is
+                // exiting.
                 let _ = tokio::task::spawn_blocking(move || os::sweep(&state)).await;
             }
-            // Who hears of the end may leave at once.
+            // Flush first, because the program may exit as soon as it gets the result.
             handle.record().flush().await;
-            // Without an end it is lost; nobody may be there to hear of it.
+            // If no result is sent, the receiver reports `Lost`. The receiver may already be gone.
             let _ = last.map(|(_, how)| ending.end.send(how));
         }
         drop(ending.supervised);
@@ -318,30 +325,33 @@ impl Hosted {
         }
         handle.record().close().await;
         os.leave(over);
-        // Who hears of a service keeps threads and descriptors of this tree; the program may start many.
+        // The callbacks of the services hold on to threads and descriptors of this tree, and the program may
+        // start many trees.
         handle.view().rows().for_each(|row| os.forget(&row.path));
         over
     }
 }
 
 impl Running {
-    /// The whole of the kernel's own interface: requests, the published view, facts and lines.
+    /// Returns the low-level handle to the supervision runtime, which gives access to raw requests, events
+    /// and service output. Most programs need only [`Running::control`].
     pub fn handle(&self) -> &Handle {
         &self.control.handle
     }
 
-    /// To steer and show the tree from elsewhere in the program.
+    /// Returns a cloneable handle that inspects and controls the tree from elsewhere in the program.
     pub fn control(&self) -> Control {
         self.control.clone()
     }
 
-    /// Resolves when every child is up, or has done its work: true; or when the tree is over before that: false.
+    /// Waits until every child is up or has completed successfully, and returns `true`. Returns `false` if
+    /// the tree terminates first, or if a child is parked and will not be retried.
     pub async fn ready(&self) -> bool {
         self.control.ready().await
     }
 
-    /// Returns when the tree has come as far as it can without waiting for anybody's readiness. `known`: the last fact of an
-    /// earlier program, whose starts are not this one's.
+    /// Waits until the tree has started as far as it can without waiting for readiness. Events up to the
+    /// sequence number `known` belong to an earlier program and are ignored.
     async fn first_start(&self, root: &str, known: u64) -> Result<(), StartError> {
         let mut statuses = self.control.statuses();
         loop {
@@ -359,10 +369,11 @@ impl Running {
         }
     }
 
-    /// Resolves when the tree has ended by itself: it gave up, or shut down as its significant children had ended.
+    /// Waits until the tree terminates, and returns how. A tree terminates on its own when its root gives up,
+    /// or when its significant children have exited. This method can be called repeatedly.
     ///
     /// # Errors
-    /// The kernel failed, or the keeper was killed.
+    /// Fails if the supervision thread failed or the keeper was killed.
     pub async fn ended(&mut self) -> Result<TreeEnd, Lost> {
         if self.end.is_none() {
             self.end = Some((&mut self.ended).await.map_err(|_| Lost));
@@ -370,27 +381,30 @@ impl Running {
         self.end.unwrap_or(Err(Lost))
     }
 
-    /// Stops everything in order and waits until nothing of it is left; how it ended, by itself or now.
+    /// Stops all children in order and waits until they are gone. Returns how the tree terminated, which may
+    /// have happened before this call.
     ///
     /// # Errors
-    /// The kernel failed, or the keeper was killed.
+    /// Fails if the supervision thread failed or the keeper was killed.
     pub async fn stop(mut self) -> Result<TreeEnd, Lost> {
         self.handle().shut_down(Who::default());
         let end = self.ended().await;
         self.needed = None;
-        // An error is what says that it is gone.
+        // The receiver fails when the thread drops its sender, which means that the thread is done.
         let _ = (&mut self.gone).await;
         end
     }
 
-    /// Lives until the tree has ended by itself or this program gets SIGTERM or SIGINT, then [stops](Running::stop); another
-    /// signal kills what is still there. From the call on these two signals do not end the program any more.
+    /// Waits until the tree terminates on its own or this program receives SIGTERM or SIGINT, and then
+    /// [stops](Running::stop) the tree. A second signal kills whatever is still running.
+    ///
+    /// This installs signal handlers. From this call on, those two signals no longer terminate the program.
     ///
     /// # Errors
-    /// The kernel failed, or the keeper was killed.
+    /// Fails if the supervision thread failed or the keeper was killed.
     pub async fn stop_on_signals(mut self) -> Result<TreeEnd, Lost> {
         let Ok(mut signals) = asked::stops() else {
-            // No descriptor is left: a signal ends the program as before, and with it the services.
+            // The program is out of descriptors. A signal then still terminates it, and the services with it.
             let _ = self.ended().await;
             return self.stop().await;
         };
@@ -417,12 +431,13 @@ impl Deref for Running {
     }
 }
 
-/// Every child that need not wait for the readiness of another one was executed, and none of them could not be.
+/// Returns whether the initial start has settled: every child that is not waiting for another's readiness has
+/// been executed, and no failed start is still being handled.
 fn has_begun(view: &View) -> bool {
     let workers = || view.rows().filter(|row| row.kind != Kind::Supervisor);
     let is_on_its_way = |row: &Row| match row.state {
         State::Starting => row.pid.is_none() && row.kind != Kind::Task,
-        // With a start that has failed: of what, is heard when that is over.
+        // A start has failed, and the event that names the child comes only after this stop.
         State::Stopping => true,
         _ => false,
     };
@@ -435,11 +450,11 @@ fn has_begun(view: &View) -> bool {
     }
 }
 
-/// Where the run state is.
+/// The directory of the run state.
 #[derive(Debug)]
 struct Directory {
     path: PathBuf,
-    /// Made here, so removed here.
+    /// Whether the directory is a temporary one, which is removed on drop.
     ours: bool,
 }
 
@@ -448,7 +463,7 @@ impl Directory {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         if let Some(path) = wanted {
             make(path, true)?;
-            // The keeper may be in another directory one day.
+            // The path must be absolute, because the keeper may have a different working directory.
             return Ok(Directory { path: fs::canonicalize(path)?, ours: false });
         }
         loop {
@@ -457,7 +472,7 @@ impl Directory {
             let path = std::env::temp_dir().join(name);
             match make(&path, false) {
                 Ok(()) => return Ok(Directory { path, ours: true }),
-                // Left behind by a program that had our number.
+                // An earlier process with the same PID left this directory behind.
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
                 Err(error) => return Err(error),
             }
@@ -465,7 +480,7 @@ impl Directory {
     }
 }
 
-/// For the owner only: whoever may write there could pretend to be a service.
+/// Creates a directory that only its owner can access. Anyone with write access could impersonate a service.
 fn make(path: &Path, recursive: bool) -> io::Result<()> {
     DirBuilder::new().mode(0o700).recursive(recursive).create(path)
 }
@@ -473,7 +488,7 @@ fn make(path: &Path, recursive: bool) -> io::Result<()> {
 impl Drop for Directory {
     fn drop(&mut self) {
         if self.ours {
-            // What is left of it is left in a directory for temporary files.
+            // A failure only leaves files in the system's temporary directory.
             let _ = fs::remove_dir_all(&self.path);
         }
     }

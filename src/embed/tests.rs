@@ -1,4 +1,4 @@
-//! Trees inside this very program: its keeper is a thread, its tasks run here.
+//! Tests of trees that are embedded in the test process. Their keeper is a thread.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -26,7 +26,7 @@ async fn wait(running: &Running, what: &str, condition: impl Fn(&Running) -> boo
     }
 }
 
-/// Waits until it is asked to stop.
+/// Returns a task that runs until it is requested to stop.
 fn patient(id: &str) -> Task {
     Task::new(id, |task: Context| async move {
         task.stopped().await;
@@ -34,7 +34,7 @@ fn patient(id: &str) -> Task {
     })
 }
 
-/// Crashes at its first start.
+/// Returns a task that crashes at its first start and then runs until it is requested to stop.
 fn crashes_once(id: &str, crash: impl Fn() -> Outcome + Send + Sync + 'static) -> Task {
     let starts = AtomicU32::new(0);
     let crash = Arc::new(crash);
@@ -176,7 +176,7 @@ async fn a_tree_that_has_been_stopped_has_nothing_open_in_the_program() {
     };
     assert!(opened().is_some(), "{state}");
     assert_eq!(running.stop().await, Ok(TreeEnd::Stopped));
-    // The threads of its record end by themselves.
+    // The threads that write the history and logs exit asynchronously.
     let closed = async {
         while opened().is_some() {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -252,7 +252,7 @@ async fn a_task_that_is_silent_or_fails_its_checks_is_restarted() {
     let tree =
         Supervisor::new("t").intensity(1000, crate::wait::timeout()).child(silent).child(sick).child(late);
     let running = start(tree).await;
-    // What a status shows, the facts tell already.
+    // An event is recorded before the status shows its effect.
     for (path, why) in [("t/silent", "WATCHDOG=1"), ("t/sick", "no light")] {
         wait(&running, path, |running| row(running, path).restarts > 0).await;
         let facts = running.handle().record().facts(path);
@@ -262,7 +262,7 @@ async fn a_task_that_is_silent_or_fails_its_checks_is_restarted() {
     running.stop().await.unwrap();
 }
 
-/// The program has one thread for its tasks, and it is blocked while another one looks on.
+/// `join` blocks the only thread that runs tasks, while a second thread watches the status.
 #[tokio::test]
 async fn a_task_that_blocks_its_thread_is_given_up_and_holds_up_nobody() {
     let silent = Task::new("silent", |_| std::future::pending());
@@ -297,7 +297,7 @@ async fn a_task_that_blocks_its_thread_is_given_up_and_holds_up_nobody() {
 #[tokio::test]
 async fn children_are_steered_added_and_removed_while_it_runs() {
     let running = start(Supervisor::new("t").child(patient("task")).child(Supervisor::new("s"))).await;
-    // Until then it tells of its start.
+    // Subscribe only when the tree is ready, so that the events of its start are not included.
     assert!(running.ready().await);
     let mut events = running.events();
     let before = row(&running, "t/task").generation;
@@ -352,7 +352,7 @@ async fn a_service_has_a_sandbox_here_too() {
         start(Supervisor::new("t").child(Service::new("s", ["sleep", "1000"]).sandbox(sandbox))).await;
     let pid = row(&running, "t/s").pid.unwrap();
     let status = || std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    // The kernel gives it its new name in the last moment of its start.
+    // Linux sets the process name at the very end of the `exec`.
     let named = async {
         while !status().contains("Name:\tsleep\n") {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -433,7 +433,7 @@ async fn trees_that_make_no_sense_are_not_started() {
     check(t().child(Service::new("a", [] as [&str; 0])), "cannot build t/a: its command is empty").await;
     check(
         t().child(patient("a").after(["b"])),
-        "cannot build t: a child is after \"b\", which does not exist",
+        "cannot build t: a child must start after \"b\", which does not exist",
     )
     .await;
     check(

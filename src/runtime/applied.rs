@@ -1,12 +1,14 @@
-//! What was applied: everything that was read for the plans that run, kept in the run state (`applied.json`), so that a
-//! daemon that its keeper has started again plans the same, whatever lies on the disk by then.
+//! The applied configuration: a copy of every file that was read for the running plans. It is stored as
+//! `applied.json` in the run state, so that a restarted daemon builds the same plans even if the files have
+//! changed.
 //!
-//! Written, as one file in one stroke, when a daemon begins and before each plan is applied; with it, which generations
-//! still run something else. A daemon that dies in the middle of an apply leaves that to the next one, which finishes
-//! it: it plans what was applied, and restarts what still runs something else.
+//! The file is written atomically when a daemon starts and before each plan is applied. It also lists the
+//! generations that still run an earlier plan. If a daemon dies during an apply, the next one restarts those
+//! generations and so completes the apply.
 //!
-//! It belongs to one keeper. A fresh `woodward run` reads the disk, but if it finds services of an earlier run, with the
-//! environment and the host of that one; they are compared with what it had applied, and what differs restarts.
+//! The copy belongs to one keeper. A new `woodward run` reads the files on disk. If it finds services of an
+//! earlier run, it uses that run's environment and host name, and restarts the services whose configuration
+//! differs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
@@ -23,61 +25,62 @@ use crate::tree::{self, Options};
 
 const FILE: &str = "applied.json";
 
-/// A tree and where it is read from.
+/// The file and variables from which a tree is read.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Source {
-    /// Id of the tree.
+    /// The ID of the tree.
     pub id: String,
-    /// Its file; absolute.
+    /// The absolute path of the tree file.
     pub file: PathBuf,
-    /// `--var`s, in the order given.
+    /// The `--var` arguments, in the order given.
     pub vars: Vec<(String, String)>,
 }
 
-/// What there is to go back to.
+/// The configuration that an undo restores.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Before {
     sources: Vec<Source>,
     seen: Seen,
     set: BTreeMap<PathBuf, String>,
-    /// The trees that have changed since.
+    /// The IDs of the trees that have changed since.
     #[serde(default)]
     changed: Vec<String>,
 }
 
-/// What was applied.
+/// The applied configuration of all running trees.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Applied {
-    /// Which keeper's daemon wrote it: process and start time.
+    /// The PID and start time of the keeper whose daemon wrote this.
     keeper: (i32, u64),
     environment: BTreeMap<String, String>,
     host: String,
     init: bool,
-    /// The subtree that is run, if it is not the whole tree.
+    /// The path of the subtree that is run, or `None` for the whole tree.
     #[serde(default)]
     at: Option<String>,
     sources: Vec<Source>,
     seen: Seen,
-    /// What persons have set while services ran: of each tree file the text of its last layer.
+    /// The runtime overrides from `woodward set`: for each tree file, the text of its override layer.
     #[serde(default)]
     set: BTreeMap<PathBuf, String>,
-    /// What lay on the disk in the place of each of these layers.
+    /// For each override layer, the text of the file on disk that it replaces.
     #[serde(default)]
     beneath: BTreeMap<PathBuf, String>,
-    /// What ran before the last apply.
+    /// The configuration before the last apply.
     #[serde(default)]
     before: Option<Box<Before>>,
-    /// Path and generation of what runs by an earlier plan.
+    /// The path and number of each generation that still runs an earlier plan.
     outdated: BTreeSet<(String, u64)>,
     #[serde(skip)]
     run: Option<PathBuf>,
-    /// What an earlier run had for paths for which this one has something else.
+    /// The plans that an earlier run had for the services whose plan is now different.
     #[serde(skip)]
     former: BTreeMap<String, WorkerPlan>,
 }
 
 impl Applied {
-    /// These trees, as they were read with `options`. `run`: the run state; `None`: nothing is kept.
+    /// Records these trees as they were read with `options`. `run` is the directory of the run state, or
+    /// `None` to save nothing.
     pub fn new(run: Option<PathBuf>, options: &Options, sources: Vec<Source>) -> Applied {
         Applied {
             keeper: keeper(),
@@ -96,12 +99,14 @@ impl Applied {
         }
     }
 
-    /// Nothing was read from files; these paths ran something else.
+    /// Creates a value for a tree that was not read from files. `former` holds the services that are running
+    /// with a different definition.
     pub(crate) fn of_former(former: BTreeMap<String, WorkerPlan>) -> Applied {
         Applied { former, ..Applied::default() }
     }
 
-    /// An earlier run, of another keeper, had this.
+    /// Takes over from the configuration of an earlier keeper's run, and notes which services have changed
+    /// since.
     pub fn after(mut self, earlier: &Applied, plans: &[Plan]) -> Applied {
         let had = earlier.workers();
         let workers = plans.iter().flat_map(|plan| &plan.workers);
@@ -111,7 +116,8 @@ impl Applied {
         });
         self.former = differing.collect();
         self.outdated.clone_from(&earlier.outdated);
-        // Where services go on, the files were read with what was set for them: it holds as long as they do.
+        // If services are still running, the files were read with the earlier overrides, which stay in
+        // effect.
         let set = earlier.set.iter().filter(|(file, layer)| self.layer(file) == **layer);
         self.set = set.map(|(file, layer)| (file.clone(), layer.clone())).collect();
         self.beneath.clone_from(&earlier.beneath);
@@ -119,12 +125,12 @@ impl Applied {
         self
     }
 
-    /// The same for this keeper, which cannot read what lies on the disk by now.
+    /// Assigns this configuration to the current keeper. It is used when the files on disk cannot be loaded.
     pub fn taken_over(self) -> Applied {
         Applied { keeper: keeper(), ..self }
     }
 
-    /// What a generation that is found runs, if that is not what is planned.
+    /// Returns the plan that an adopted generation is running, or `None` if the generation is up to date.
     pub(super) fn former(
         &self,
         path: &str,
@@ -135,37 +141,40 @@ impl Applied {
         self.former.get(path).or_else(|| planned.filter(|_| outdated())).cloned()
     }
 
-    /// What was kept last; `None`: nothing that can be read.
+    /// Loads the saved configuration from the run state. Returns `None` if it is missing or unreadable.
     pub fn kept(run: &Path) -> Option<Applied> {
         let kept: Applied = serde_json::from_slice(&std::fs::read(run.join(FILE)).ok()?).ok()?;
         Some(Applied { run: Some(run.to_path_buf()), ..kept })
     }
 
-    /// It is of this daemon's keeper: what it says holds.
+    /// Returns whether a daemon of the current keeper wrote this configuration, in which case it is still in
+    /// effect.
     pub fn is_ours(&self) -> bool {
         self.keeper == keeper()
     }
 
-    /// Where the trees are read from.
+    /// Returns the source of each tree.
     pub fn sources(&self) -> &[Source] {
         &self.sources
     }
 
-    /// How a file is read now: from the disk, with the environment and the host that this run began with.
+    /// Returns the options for reading tree files from disk, with this run's environment, host name and
+    /// runtime overrides.
     pub fn options(&self) -> Options {
         let (environment, host, at) = (self.environment.clone(), self.host.clone(), self.at.clone());
         let files = Files::default().with(layers(&self.set));
         Options { environment, host, init: self.init, at, files, ..Options::default() }
     }
 
-    /// As the files were seen, with another layer of what was set.
+    /// Returns the options for reading the saved files, with `layer` as the runtime overrides of `file`.
     pub(super) fn options_with(&self, file: &Path, layer: &str) -> Options {
         let mut set = self.set.clone();
         set.insert(file.to_path_buf(), layer.to_owned());
         Options { files: Files::as_seen(self.seen.clone()).with(layers(&set)), ..self.options() }
     }
 
-    /// The last layer of this tree file as it holds now, set or lying on the disk; empty: there is none.
+    /// Returns the override layer in effect for a tree file, whether it is in memory or on disk. It is empty
+    /// if there is none.
     pub(super) fn layer(&self, file: &Path) -> String {
         let (seen, layer) = (Files::as_seen(self.seen.clone()), set::layer_of(file));
         let is_it = |path: PathBuf| std::path::absolute(path).is_ok_and(|path| path == layer);
@@ -173,12 +182,13 @@ impl Applied {
         text.map(|text| String::from_utf8_lossy(&text).into_owned()).unwrap_or_default()
     }
 
-    /// What persons have set for the tree of this file while it ran, and what lies on the disk in its place.
+    /// Returns the unsaved override layer of a tree file, and the text on disk that it replaces.
     pub(super) fn set(&self, file: &Path) -> Option<(&str, &str)> {
         Some((self.set.get(file)?, self.beneath.get(file).map_or("", String::as_str)))
     }
 
-    /// From now on by this layer; `None`: by what lies on the disk. To be called before what was read with it is put here.
+    /// Replaces the override layer of a tree file. `None` reverts to the file on disk. Call this before
+    /// [`Applied::store_tree`].
     pub(super) fn put_set(&mut self, file: &Path, layer: Option<String>) {
         let beneath = match self.set.remove(file) {
             Some(_) => self.beneath.remove(file).unwrap_or_default(),
@@ -190,14 +200,15 @@ impl Applied {
         }
     }
 
-    /// What ran before the last apply: where it is read from, and how; `None`: nothing was applied.
+    /// Returns the sources and read options from before the last apply, or `None` if there is nothing to
+    /// undo.
     pub(super) fn before(&self) -> Option<(&[Source], Options)> {
         let before = self.before.as_ref()?;
         let files = Files::as_seen(before.seen.clone()).with(layers(&before.set));
         Some((&before.sources, Options { files, ..self.options() }))
     }
 
-    /// What persons had set for the tree of this file then.
+    /// Returns the override layer that a tree file had before the last apply.
     pub(super) fn set_before(&self, file: &Path) -> Option<&str> {
         self.before.as_ref()?.set.get(file).map(String::as_str)
     }
@@ -227,7 +238,7 @@ impl Applied {
         self.before.as_ref().is_some_and(|before| before.changed.iter().any(|id| id == tree))
     }
 
-    /// Takes a tree out.
+    /// Removes a tree from the configuration.
     pub(super) fn remove(&mut self, tree: &str) {
         if let Some(at) = self.sources.iter().position(|source| source.id == tree) {
             let file = self.sources.remove(at).file;
@@ -236,12 +247,12 @@ impl Applied {
         }
     }
 
-    /// How the files are read as they were.
+    /// Returns the options for reading the saved copies of the files.
     pub fn options_as_seen(&self) -> Options {
         Options { files: Files::as_seen(self.seen.clone()), ..self.options() }
     }
 
-    /// The workers of an earlier run's plans, by path.
+    /// Returns the workers of this configuration's plans, by path.
     fn workers(&self) -> BTreeMap<String, WorkerPlan> {
         let plan = |source: &Source| {
             let options = Options { vars: source.vars.clone(), ..self.options_as_seen() };
@@ -260,26 +271,26 @@ impl Applied {
         self.seen.go_on(options.files.seen());
     }
 
-    /// These run by an earlier plan.
+    /// Records that a generation runs an earlier plan.
     pub(super) fn outdate(&mut self, path: &str, generation: u64) {
         self.outdated.insert((path.to_owned(), generation));
     }
 
-    /// Records that a generation runs what is planned again.
+    /// Records that a generation matches its plan again.
     pub(super) fn mark_current(&mut self, path: &str, generation: u64) {
         self.outdated.remove(&(path.to_owned(), generation));
     }
 
-    /// Generations that are gone need not be remembered.
+    /// Forgets the outdated generations for which `lives` returns `false`.
     pub(super) fn retain(&mut self, lives: impl Fn(u64) -> bool) {
         self.outdated.retain(|(_, generation)| lives(*generation));
     }
 
-    /// Writes it down, in one stroke.
+    /// Writes the configuration to the run state atomically.
     pub fn keep(&self) -> io::Result<()> {
         let Some(run) = &self.run else { return Ok(()) };
         let new = run.join(format!("{FILE}.new"));
-        // Its owner's alone: values of environment files are in it.
+        // Only the owner may read the file, because it contains the values of environment files.
         let mut options = std::fs::OpenOptions::new();
         let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&new)?;
         file.write_all(&serde_json::to_vec(self)?)?;
@@ -291,7 +302,7 @@ fn layers(set: &BTreeMap<PathBuf, String>) -> BTreeMap<PathBuf, (PathBuf, String
     set.iter().map(|(file, text)| (file.clone(), (set::layer_of(file), text.clone()))).collect()
 }
 
-/// The process above this one, and when it was started.
+/// Returns the PID and start time of the parent process, which is the keeper.
 fn keeper() -> (i32, u64) {
     let pid = nix::unistd::getppid().as_raw();
     (pid, clock::started(pid))

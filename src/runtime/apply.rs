@@ -1,11 +1,13 @@
-//! Another plan for a tree that runs: who reads it, and what comes of it.
+//! Applies a new plan to a running tree.
 //!
-//! The daemon reads, with the environment and the host that `woodward run` gave it, as its own user: whoever asks names
-//! the file and `--var`s and nothing else. Variables given before stay unless they are given anew. SIGHUP, and
-//! `woodward apply` without a file, read every tree again from where it was read last.
+//! The client supplies only a file name and variables. The daemon reads the file as its own user, with the
+//! environment and host name that `woodward run` started with. Earlier variables stay in effect unless they
+//! are given again. SIGHUP, and `woodward apply` without a file, reread every tree from the file it was last
+//! read from.
 //!
-//! All or nothing: a file is read, planned and checked completely, against the other trees too, before the kernel hears
-//! of it; the kernel then keeps what was read ([`super::applied`]) and hands the plan to the engine.
+//! An apply is all or nothing. A file is fully read and validated, also against the other trees, before the
+//! dispatcher sees it. The dispatcher then saves a copy ([`super::applied`]) and hands the plan to the
+//! engine.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -27,29 +29,30 @@ use crate::plan::diff::{self, Change};
 use crate::plan::{Plan, sockets};
 use crate::tree::{self, Options, WrittenKey};
 
-/// A command of `before_apply` or `before_move` has so long: a snapshot of large data takes its time.
+/// The timeout of a `before_apply` or `before_move` command. It is long because a snapshot of large data
+/// takes time.
 pub(crate) const HOOK_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// What is to be applied.
+/// The change to apply.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Wanted {
-    /// A tree file, or with `None` every tree from where it was read last, with further `--var`s.
+    /// A tree file and additional variables. `None` rereads every tree from the file it was last read from.
     File(Option<PathBuf>, Vec<(String, String)>),
-    /// What ran before the last apply.
+    /// An undo, which restores the configuration from before the last apply.
     Before,
-    /// Other limits for a child.
+    /// New resource limits for one service.
     Set(Set),
 }
 
-/// A tree as it was read.
+/// A tree that has been read and validated, and is ready to be applied.
 #[derive(Clone)]
 pub(super) struct Proposal {
     pub(super) plan: Arc<Plan>,
     pub(super) source: Source,
     pub(super) options: Options,
-    /// What its files say of each path.
+    /// The keys that its files set for each path.
     written: Arc<Vec<WrittenKey>>,
-    /// What persons have set for it, if that changes; `None` in it: what lies on the disk.
+    /// `Some` if the runtime overrides change. The inner `None` reverts to the file on disk.
     pub(super) set: Option<Option<String>>,
     pub(super) purpose: Purpose,
     pub(super) novelty: Novelty,
@@ -94,8 +97,8 @@ impl Proposal {
         }
     }
 
-    /// Whether it changes anything. What is read again as it runs, at a SIGHUP for the log files, must not cost the way
-    /// back to what ran before the last change.
+    /// Returns whether the proposal changes anything. Rereading an unchanged tree, as on a SIGHUP for log
+    /// rotation, must not overwrite the undo state.
     fn is_news(&self, applied: &Applied, running: &[Arc<Plan>]) -> bool {
         let Some(old) = running.iter().find(|old| old.tree.id == self.plan.tree.id) else { return true };
         let (before, after) = (&old.workers, &self.plan.workers);
@@ -104,129 +107,129 @@ impl Proposal {
             || before.iter().zip(after).any(|(old, new)| !diff::worker(old, new).is_empty())
     }
 
-    /// Whether the files and variables say word for word what they said for the plan that runs.
+    /// Returns whether the files and variables are identical to those of the running plan.
     fn is_read_like(&self, applied: &Applied, running: &Plan) -> bool {
         let source = applied.sources().iter().find(|source| source.id == self.source.id);
         running.version == self.plan.version && source.is_some_and(|source| source.vars == self.source.vars)
     }
 }
 
-/// Why nothing was applied, and nothing changed.
+/// The reason why an apply was refused.
 #[derive(Debug, thiserror::Error)]
 pub enum Refused {
-    /// The kernel is gone.
+    /// The dispatcher is not available.
     #[error("cannot apply: the daemon is stopping")]
     Closed,
-    /// Errors in the file: all diagnostics, each with its place.
+    /// The change is invalid. For errors in a file, the text has every diagnostic with its location.
     #[error("{0}")]
     Broken(String),
-    /// No tree of this name runs here, and it cannot be added.
+    /// No tree with this ID is running, and it cannot be added.
     #[error(
         "cannot apply {file}: no tree {id} runs here, and a renamed tree, a failover group or a subtree cannot be added"
     )]
     NotRunning {
-        /// The file.
+        /// The tree file.
         file: String,
-        /// Its tree.
+        /// The ID of the tree in that file.
         id: String,
-        /// Those that run.
+        /// The IDs of the running trees.
         running: Vec<String>,
     },
-    /// An instance of a template does not fit the new one.
+    /// The arguments of a running instance do not fit the new template.
     #[error("cannot apply: {path}: {why}")]
     Instance {
-        /// The instance.
+        /// The path of the instance.
         path: String,
-        /// What is wrong.
+        /// What is wrong with its arguments.
         why: String,
     },
-    /// A command of `before_apply`, or a one-shot with `apply_first`, has failed.
+    /// A `before_apply` command or a one-shot with `apply_first` failed.
     #[error("cannot apply {tree}: `{command}` failed before the apply: {why}; nothing was changed")]
     Hook {
-        /// Which tree.
+        /// The ID of the tree.
         tree: String,
         /// The command, or the path of the one-shot.
         command: String,
-        /// How it ended.
+        /// How the command or one-shot failed.
         why: String,
     },
-    /// There is nothing to go back to.
+    /// There is no earlier configuration to restore.
     #[error("cannot undo: nothing was applied that could be undone")]
     NothingBefore,
-    /// A child cannot have other limits just now.
+    /// The limits of a service could not be changed or saved.
     #[error("cannot set {path}: {why}")]
     NotSet {
-        /// Path of the child.
+        /// The path of the service.
         path: String,
-        /// Why not.
+        /// The reason for the failure.
         why: String,
     },
-    /// What was read could not be kept.
+    /// The copy of the tree files could not be saved in the run state.
     #[error("cannot apply: cannot save a copy of the tree files: {0}")]
     NotKept(#[from] std::io::Error),
 }
 
-/// What an apply does, or would do.
+/// A preview of an apply: what happens to each child of a tree.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Forecast {
-    /// Id of the tree.
+    /// The ID of the tree.
     pub tree: String,
-    /// Every path, those that go last.
+    /// Every path of the tree, with removed paths last.
     pub paths: Vec<PathForecast>,
 }
 
 impl Forecast {
-    /// `stay 11, restart 2, start 1, stop 0`: services, not supervisors.
+    /// Returns a summary such as `stay 11, restart 2, start 1, stop 0`. It counts services, not supervisors.
     pub fn count(&self) -> String {
         let words = What::ALL.map(|what| format!("{what} {}", self.number(what)));
         words.join(", ")
     }
 
-    /// So many services.
+    /// Returns the number of services with this outcome.
     pub fn number(&self, what: What) -> usize {
         self.paths.iter().filter(|path| !path.supervisor && path.what == what).count()
     }
 }
 
-/// What becomes of one path.
+/// What an apply does to one path.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PathForecast {
-    /// Full path.
+    /// The full path.
     pub path: String,
-    /// A supervisor; else a worker.
+    /// Whether the path is a supervisor.
     pub supervisor: bool,
-    /// What becomes of it.
+    /// The action that is taken.
     pub what: What,
-    /// `restart`: it goes along with this path.
+    /// For a restart that is caused by another child, the path of that child.
     pub with: Option<String>,
-    /// Keys of the tree file that differ.
+    /// The keys of the tree file that have changed.
     pub changed: Vec<Changed>,
-    /// What its files say otherwise than before.
+    /// The old and new values of the keys that have changed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub values: Vec<ChangedValue>,
-    /// The generation that runs; 0: none.
+    /// The running generation, or 0 if there is none.
     pub generation: u64,
-    /// `restart`: when siblings that do the same work are ready, and they go on meanwhile.
+    /// Whether the restart is a rolling one, which waits until equivalent siblings are ready to keep serving.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub in_turn: bool,
 }
 
-/// What becomes of a path.
+/// The action that an apply takes for a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum What {
-    /// Left alone.
+    /// The child is left as it is.
     Stay,
-    /// Stopped and started.
+    /// The child is stopped and started again.
     Restart,
-    /// Started.
+    /// The child is started.
     Start,
-    /// Stopped, and planned no more.
+    /// The child is stopped and removed from the plan.
     Stop,
 }
 
 impl What {
-    /// In the order in which they are shown.
+    /// All actions, in the order in which they are shown.
     pub const ALL: [What; 4] = [What::Stay, What::Restart, What::Start, What::Stop];
 }
 
@@ -241,29 +244,30 @@ impl fmt::Display for What {
     }
 }
 
-/// A key that differs.
+/// A key of the tree file that has changed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Changed {
-    /// Which, and when that takes effect.
+    /// The key, and when its change takes effect.
     #[serde(flatten)]
     pub change: Change,
-    /// `acs.toml:12`, if it stands anywhere.
+    /// The key's location, such as `acs.toml:12`, if it is written in a file.
     pub place: Option<String>,
 }
 
-/// What the kernel says to a proposal: the forecast, and unless it was only asked, when it is done.
+/// The dispatcher's response to a proposal: the preview and, unless it is a dry run, a receiver for its
+/// completion.
 pub(super) type Verdict = Result<(Forecast, Option<oneshot::Receiver<Reply>>), Refused>;
 
-/// A reload under way.
+/// An apply that is in progress for one tree.
 pub struct Reload {
-    /// What it does.
+    /// What the apply does.
     pub forecast: Forecast,
-    /// The engine's answer when everything has been started; `None`: nothing is done.
+    /// Receives the engine's reply when everything has been started. It is `None` for a dry run.
     pub done: Option<oneshot::Receiver<Reply>>,
 }
 
 impl Handle {
-    /// Applies `file`, or with `None` every tree from where it was read last. `dry`: only says what would be done.
+    /// Applies `file`, or rereads every tree if it is `None`. With `dry`, it only reports what would happen.
     pub async fn apply(
         &self,
         file: Option<PathBuf>,
@@ -274,13 +278,13 @@ impl Handle {
         self.change(Wanted::File(file, vars), dry, who).await
     }
 
-    /// The same for anything that can be applied.
+    /// Like [`Handle::apply`], but for any kind of change.
     pub async fn change(&self, wanted: Wanted, dry: bool, who: Who) -> Result<Vec<Reload>, Refused> {
         if !dry && matches!(wanted, Wanted::File(..)) {
-            // logrotate and people send SIGHUP for this.
+            // logrotate and operators send SIGHUP to make woodward reopen its log files.
             self.record().look_at_files();
         }
-        // One after the other: what is read is compared with what runs.
+        // Applies must not overlap, because each one is compared with the running plans.
         let _turn = self.reloading.lock().await;
         self.change_in_turn(wanted, dry, who).await
     }
@@ -306,7 +310,7 @@ impl Handle {
         answered.await.unwrap_or_default()
     }
 
-    /// Stops a tree and takes it out of the daemon.
+    /// Stops a tree and removes it from the daemon.
     #[cfg(feature = "full")]
     pub(crate) async fn remove_tree(&self, tree: String, dry: bool, who: Who) -> Result<Reload, Refused> {
         let _turn = self.reloading.lock().await;
@@ -318,6 +322,7 @@ impl Handle {
         self.remove_in_turn(tree, dry, who).await
     }
 
+    /// Removes a tree. The caller holds the apply lock.
     async fn remove_in_turn(&self, tree: String, dry: bool, who: Who) -> Result<Reload, Refused> {
         let (answer, answered) = oneshot::channel();
         let step = ApplyStep::Remove { tree: tree.clone(), dry, who: who.clone(), answer };
@@ -344,6 +349,7 @@ impl Handle {
         Ok(Reload { forecast, done: Some(done) })
     }
 
+    /// Reads, validates and applies a change. The caller holds the apply lock.
     async fn change_in_turn(&self, wanted: Wanted, dry: bool, who: Who) -> Result<Vec<Reload>, Refused> {
         self.reloads.notify_one();
         let is_undo = wanted == Wanted::Before;
@@ -374,7 +380,7 @@ impl Handle {
         }
         self.check_failover(&proposals.iter().map(|proposal| proposal.plan.clone()).collect::<Vec<_>>())?;
         if !dry && proposals.len() > 1 {
-            // Who is refused is so before another one has changed.
+            // Preview every tree first, so that a refusal comes before any tree has changed.
             for proposal in &proposals {
                 self.foresee(proposal, &who).await?;
             }
@@ -398,7 +404,8 @@ impl Handle {
             }
         }
         for proposal in proposals {
-            // An undo restores the stored files of all trees with its first tree, so the way back is saved then.
+            // The first tree of an undo restores the saved files of all trees, so the undo state must be
+            // saved at that point.
             let is_news = is_undo || proposal.is_news(&earlier, &running);
             let novelty = match (is_news, changed) {
                 (false, _) => Novelty::None,
@@ -413,7 +420,7 @@ impl Handle {
             let (answer, answered) = oneshot::channel();
             self.inbox.post(Input::Apply { proposal: Box::new(proposal), dry, who: who.clone(), answer });
             let (forecast, done) = answered.await.map_err(|_| Refused::Closed)??;
-            // Large files take long to read.
+            // Reading large files is slow, so it is done in a thread, and only if they have changed.
             let applied = (!is_as_before).then(|| earlier.clone());
             let explained =
                 tokio::task::spawn_blocking(move || explained(forecast, applied.as_deref(), &written));
@@ -426,7 +433,8 @@ impl Handle {
         Ok(reloads)
     }
 
-    /// Runs what is to be done before the running version of a tree changes, if anything starts, stops or restarts by it.
+    /// Runs the `before_apply` commands of the running tree, if the proposal starts, stops or restarts
+    /// anything.
     async fn before_apply(&self, proposal: &Proposal, who: &Who) -> Result<(), Refused> {
         let plans = self.heads();
         let Some(running) = plans.iter().find(|plan| plan.tree.id == proposal.plan.tree.id) else {
@@ -448,8 +456,8 @@ impl Handle {
         })
     }
 
-    /// Runs the one-shots that go first, and returns their paths. An undo skips them: an old migration must not run against a
-    /// newer schema, and its failure must not keep the old release down.
+    /// Runs the one-shots with `apply_first`, and returns their paths. An undo skips them: an old migration
+    /// must not run against a newer schema, and its failure must not keep the old release down.
     async fn apply_first(&self, proposal: &Proposal, who: &Who) -> Result<Vec<String>, Refused> {
         let marked = apply_first::marked(&proposal.written);
         if marked.is_empty() || proposal.purpose == Purpose::Set {
@@ -462,7 +470,7 @@ impl Handle {
         Ok(due)
     }
 
-    /// What a proposal would do, if it is not refused.
+    /// Returns what a proposal would do, or why it would be refused.
     async fn foresee(&self, proposal: &Proposal, who: &Who) -> Result<Forecast, Refused> {
         let (answer, answered) = oneshot::channel();
         let asked = Box::new(proposal.clone());
@@ -471,12 +479,13 @@ impl Handle {
         Ok(forecast)
     }
 
-    /// Writes what was set for a tree beside its file, where the next run finds it too.
+    /// Writes the runtime overrides of the tree that contains `path` to its layer file, so that they survive
+    /// a restart of woodward.
     async fn save_set(&self, path: &str) -> Result<(), Refused> {
         let mut applied = (*self.applied.load_full()).clone();
         let Some(source) = source_of(&applied, path).cloned() else { return Ok(()) };
         let layer = set::layer_of(&source.file);
-        // In one stroke: half of it on a full disk would keep the tree from being read.
+        // Write atomically, because a partial file on a full disk would make the tree unreadable.
         let new = layer.with_extension("new");
         let (file, text) = (layer.clone(), applied.layer(&source.file));
         let write = move || {
@@ -500,7 +509,8 @@ impl Handle {
         Ok(())
     }
 
-    /// What persons have set for a child while it ran, each key with what the files say.
+    /// Returns the limits of a service that `woodward set` has overridden, each with its value in the tree
+    /// files.
     pub fn set_values(&self, path: &str) -> Vec<(String, Option<String>)> {
         let applied = self.applied.load();
         let Some(source) = source_of(&applied, path) else { return Vec::new() };
@@ -517,7 +527,8 @@ impl Handle {
     }
 }
 
-/// A forecast with what the files said before and say now. `applied`: before; `None`: they said the same.
+/// Adds the old and new value of each changed key to a preview. `applied` is the earlier configuration, or
+/// `None` if the files are unchanged.
 fn explained(mut forecast: Forecast, applied: Option<&Applied>, new: &[WrittenKey]) -> Forecast {
     let Some(applied) = applied else {
         values::explain(&mut forecast, new, new);
@@ -531,13 +542,13 @@ fn explained(mut forecast: Forecast, applied: Option<&Applied>, new: &[WrittenKe
     forecast
 }
 
-/// The source of the tree that a path is in.
+/// Returns the source of the tree that contains `path`.
 fn source_of<'a>(applied: &'a Applied, path: &str) -> Option<&'a Source> {
     let root = path.split('/').next()?;
     applied.sources().iter().find(|source| source.id == root)
 }
 
-/// Everything as it was before the last apply.
+/// Returns the proposals that restore every tree to its state before the last apply.
 fn before(applied: &Applied) -> Result<Vec<Proposal>, Refused> {
     let (sources, options) = applied.before().ok_or(Refused::NothingBefore)?;
     let read = |source: &Source| {
@@ -554,13 +565,13 @@ fn before(applied: &Applied) -> Result<Vec<Proposal>, Refused> {
     sources.iter().map(read).collect()
 }
 
-/// Without places: nobody finds the text there.
+/// Removes the locations from keys that were read from a saved copy, since the files on disk may differ.
 fn unplaced(mut written: Vec<WrittenKey>) -> Vec<WrittenKey> {
     written.iter_mut().for_each(|written| written.place = None);
     written
 }
 
-/// The tree of a child with other limits for it, otherwise as it runs.
+/// Returns a proposal that changes the limits of one service and nothing else.
 fn with_set(applied: &Applied, set: &Set, running: &[Arc<Plan>]) -> Result<Proposal, Refused> {
     let wrong = |why: String| Refused::NotSet { path: set.path.clone(), why };
     let source = source_of(applied, &set.path).ok_or_else(|| wrong("no such tree runs here".to_owned()))?;
@@ -590,7 +601,7 @@ fn with_set(applied: &Applied, set: &Set, running: &[Arc<Plan>]) -> Result<Propo
     Ok(Proposal { set: Some(Some(layer)), ..proposal })
 }
 
-/// Reads what is to be applied and checks it, alone and beside what else runs.
+/// Reads the trees to apply, and validates each one on its own and against the other trees.
 fn proposals(
     applied: &Applied,
     file: Option<&Path>,
@@ -629,13 +640,15 @@ fn proposals(
     if broken.is_empty() { Ok(proposals) } else { Err(Refused::Broken(broken.join("\n"))) }
 }
 
+/// Reads one tree file, with the tree's earlier variables and the new `vars`.
 fn read(
     applied: &Applied,
     file: &Path,
     vars: &[(String, String)],
     running: &[Arc<Plan>],
 ) -> Result<Proposal, Refused> {
-    // Which tree it is stands in the file, and with which variables that was run so far depends on it.
+    // The earlier variables belong to the tree, and a file that is new here must be read once to learn which
+    // tree it is.
     let known = applied.sources().iter().find(|source| source.file == file);
     let with = |known: Option<&Source>| {
         let mut all = known.map(|source| source.vars.clone()).unwrap_or_default();
@@ -643,7 +656,7 @@ fn read(
         all.extend(vars.iter().cloned());
         Options { vars: all, ..applied.options() }
     };
-    // As it is shown to people.
+    // Diagnostics show the relative path.
     let shown = tree::relative(file);
     let mut options = with(known);
     let mut reading = tree::read(&shown, &options);
@@ -692,7 +705,7 @@ mod tests {
         format!("id = \"{id}\"\n{more}\n{}{}", child("a"), child("b"))
     }
 
-    /// Trees that run, as their daemon has read them.
+    /// Returns the applied configuration and the plans of a daemon that runs these files.
     fn running(files: &[PathBuf]) -> (Applied, Vec<Arc<Plan>>) {
         let options = Options::of_this_process();
         let plan = |file: &PathBuf| Arc::new(tree::load(file, &options).expect("it is a tree").0);
@@ -793,7 +806,7 @@ mod tests {
             "{refused}"
         );
         assert_eq!(handle.plans()[0].workers[0].command, ["sleep", "1000"]);
-        // Reading them has needed memory all the same.
+        // A refused apply also triggers memory trimming, because it has read the files.
         handle.reloaded().await;
         handle.shut_down(Who::default());
         ended.await.expect("its end");

@@ -92,7 +92,7 @@ impl Drop for KillOnDrop<'_> {
 }
 
 impl Handle {
-    /// Runs the one-shot `path` of the new plan once, beside the running tree.
+    /// Runs the one-shot `path` of the new plan once, alongside the running tree.
     pub(super) async fn run_first(&self, plan: &Plan, path: &str, who: &Who) -> Result<(), Refused> {
         let worker = plan.workers.iter().find(|worker| worker.path == path);
         let kind = children(&plan.tree).get(path).map(|child| &child.kind);

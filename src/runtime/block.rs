@@ -1,33 +1,33 @@
-//! Generations are never used twice, not even by the next daemon: an upper bound of those given out is kept in the run
-//! state. It is written ahead, a block at a time, so that a start costs no write.
+//! Ensures that generation numbers are never reused, even by the next daemon. The run state stores an upper
+//! bound of the numbers in use. The bound is raised a block at a time, so that most starts need no write.
 
 use std::fs;
 use std::path::PathBuf;
 
 use woodward_engine::Gen;
 
-/// So many generations are given out before the next write.
+/// How many generation numbers one write reserves.
 const BLOCK: u64 = 10_000;
 
-/// The upper bound.
+/// The persistent upper bound of the generation numbers in use.
 pub(super) struct Block {
     file: Option<PathBuf>,
     bound: u64,
 }
 
 impl Block {
-    /// Reads `file`; without one, nothing outlives this process and nothing is kept.
+    /// Reads the bound from `file`. Without a file, the bound is kept only in memory.
     pub(super) fn open(file: Option<PathBuf>) -> Block {
         let text = file.as_ref().and_then(|file| fs::read_to_string(file).ok());
         Block { file, bound: text.and_then(|text| text.trim().parse().ok()).unwrap_or(0) }
     }
 
-    /// Generations up to this one may have been given out.
+    /// Returns the highest generation that may have been used.
     pub(super) fn bound(&self) -> Gen {
         Gen(self.bound)
     }
 
-    /// This one is given out: to be called before anything is started under it.
+    /// Raises the bound if `generation` exceeds it. Call this before starting anything with that generation.
     pub(super) fn cover(&mut self, generation: Gen) -> std::io::Result<()> {
         if generation.0 <= self.bound {
             return Ok(());

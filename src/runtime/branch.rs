@@ -1,32 +1,33 @@
-//! A child, with all below it, that a program adds to a tree that runs.
+//! Subtrees that an embedding program adds to a running tree.
 
 use woodward_engine::{Key, spec};
 
 use super::task::{Ask, Body, Tasks};
 use crate::plan::WorkerPlan;
 
-/// What is added.
+/// A child to be added at run time, with all its descendants.
 #[derive(Default)]
 pub(crate) struct Branch {
-    /// What its keys mean: `workers[key]`, with full paths.
+    /// The plans of its workers, with full paths, indexed by the keys in `child`.
     pub(crate) workers: Vec<WorkerPlan>,
-    /// What its tasks do, by path.
+    /// The functions of its tasks, by path.
     pub(crate) bodies: Vec<(String, Body)>,
-    /// Its checks, each with the path of its child in front.
+    /// Its check closures. Each name starts with the path of the child that it belongs to.
     pub(crate) checks: Vec<(String, Ask)>,
-    /// What the engine is told; `None`: there is no such child.
+    /// The specification for the engine. It is `None` if the value only collects tasks and checks, or once it
+    /// has been taken.
     pub(crate) child: Option<spec::Child>,
 }
 
 impl Branch {
-    /// Its tasks and checks join the others of the program.
+    /// Moves the task functions and checks into the program's registry.
     pub(crate) fn give(&mut self, tasks: &mut Tasks) {
         self.bodies.drain(..).for_each(|(path, body)| tasks.add(&path, body));
         self.checks.drain(..).for_each(|(name, ask)| tasks.add_check(&name, ask));
     }
 }
 
-/// Gives every worker at or below a child another key: of its own the one at that place.
+/// Replaces each worker key `k` at or below `child` with `keys[k]`.
 pub(super) fn renumber(child: &mut spec::Child, keys: &[Key]) {
     match &mut child.kind {
         spec::Kind::Worker(worker) => worker.key = keys[worker.key.0 as usize],
@@ -34,7 +35,7 @@ pub(super) fn renumber(child: &mut spec::Child, keys: &[Key]) {
     }
 }
 
-/// The same for all children of a supervisor.
+/// Calls [`renumber`] on every child of a supervisor.
 pub(super) fn renumber_all(supervisor: &mut spec::Supervisor, keys: &[Key]) {
     match &mut supervisor.children {
         spec::Children::List(children) => children.iter_mut().for_each(|child| renumber(child, keys)),

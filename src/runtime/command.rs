@@ -1,5 +1,7 @@
-//! A command that helps woodward itself: a hook of an apply, a fence agent, sendmail. The keeper starts it, in a control group of
-//! its own that is emptied when it is over; it reads what it is given and nothing of it reaches a record by itself.
+//! Runs helper commands for woodward itself, such as apply hooks, fence agents and sendmail.
+//!
+//! The keeper starts each command in its own cgroup, which is emptied when the command exits. The command's
+//! output is returned to the caller and is not logged.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -19,16 +21,16 @@ use crate::plan::{Identity, KillMode, Stdin};
 use crate::record::format;
 use woodward_engine::Exit;
 
-/// The end of what a command writes is kept, so many bytes.
+/// How many bytes from the end of a command's output are kept.
 const MAX_OUTPUT: usize = 4 << 10;
-/// A pipe takes so much at once everywhere; a longer input is cut.
+/// Longer input is truncated, so that it fits into a pipe in one write.
 const MAX_INPUT: usize = 60 << 10;
-/// A pipe holds so many bytes.
+/// The capacity of a pipe, in bytes.
 const PIPE: u64 = 64 << 10;
-/// What is left behind has so long to be gone after SIGKILL.
+/// How long to wait for a command's processes to exit after SIGKILL.
 const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// In the engine's words.
+/// Converts an exit status to the engine's type.
 pub(crate) fn exit(status: ExitStatus) -> Exit {
     match status {
         ExitStatus::Code(code) => Exit::Code(code),
@@ -37,16 +39,16 @@ pub(crate) fn exit(status: ExitStatus) -> Exit {
     }
 }
 
-/// How a command ended.
+/// The result of a command that has exited.
 #[derive(Debug)]
 pub(crate) struct Ended {
     pub status: ExitStatus,
-    /// The end of what it wrote, both outputs.
+    /// The end of its standard output and standard error, interleaved.
     pub output: String,
 }
 
 impl Ended {
-    /// `exit 1: the last line it wrote`.
+    /// Returns the exit status and the last line of output, such as `exit 1: no such file`.
     pub(crate) fn describe(&self) -> String {
         let how = format::exit(exit(self.status));
         match self.output.lines().rev().map(str::trim).find(|line| !line.is_empty()) {
@@ -59,7 +61,8 @@ impl Ended {
     }
 }
 
-/// Runs commands one after the other, each `within` this time. `Err`: the first that did not end with 0, and how it ended.
+/// Runs commands in sequence, each with the timeout `within`. Stops at the first failure, and returns that
+/// command and the reason.
 pub(crate) async fn succeed(
     os: &Os,
     name: &str,
@@ -77,8 +80,11 @@ pub(crate) async fn succeed(
     Ok(())
 }
 
-/// Runs a command that reads `input`, and waits for its end `within`; then it is killed. `name` begins with `+`, which no
-/// child does, and is one's own among those that run at a time. Else why there was no end.
+/// Runs a command with `input` on its standard input, and kills it after the timeout `within`. Fails if it
+/// cannot be started or times out.
+///
+/// `name` must start with `+`, which no child's path does, and must be unique among the commands that run at
+/// the same time.
 pub(crate) async fn run(
     os: &Os,
     name: &str,
@@ -91,7 +97,8 @@ pub(crate) async fn run(
     fcntl(&write, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).map_err(|error| cannot(&error))?;
     let input = &input[..input.len().min(MAX_INPUT)];
     File::from(write).write_all(input).map_err(|error| cannot(&error))?;
-    // Descriptors from 3 on are what a launch has to give; the shell makes one its standard input and is gone.
+    // A launch can pass only descriptors from 3 up, so a shell moves descriptor 3 to standard input and then
+    // executes the command.
     let script = ["/bin/sh", "-c", "exec \"$@\" <&3 3<&-", "sh"].map(str::to_owned);
     let program = Program {
         path: name.into(),
@@ -133,7 +140,7 @@ pub(crate) async fn run_program(
         descriptors,
         kill: KillMode::Group,
         sink: Box::new(move |event| {
-            // Nobody listens any more when it was given up.
+            // The receiver is gone if the caller gave up.
             let _ = sender.send(event);
         }),
     });
@@ -143,14 +150,14 @@ pub(crate) async fn run_program(
     let mut status = None;
     let end = loop {
         let event = tokio::select! {
-            // If it has ended in time that counts, however late it is heard.
+            // An exit takes precedence over the timeout, even if both are noticed late.
             biased;
             event = events.recv() => event,
             () = sleep_until(until) => match status {
                 Some(_) => break Ok(()),
                 None => break Err("it did not finish in time".to_owned()),
             },
-            // What it writes must never hold it up.
+            // Keep reading, so that a full pipe never blocks the command.
             length = output.read(&mut piece), if open => {
                 open = kept.take(&piece, length);
                 continue;
@@ -163,7 +170,7 @@ pub(crate) async fn run_program(
             }
             Some(ProcessEvent::Exited(how)) => {
                 status = Some(how);
-                // Its leftovers are nobody's.
+                // Kill any processes that it left behind.
                 os.kill(name, generation);
             }
             Some(ProcessEvent::Emptied) | None => break Ok(()),
@@ -173,12 +180,12 @@ pub(crate) async fn run_program(
     if end.is_err() {
         os.kill(name, generation);
         let gone = async { while !matches!(events.recv().await, Some(ProcessEvent::Emptied) | None) {} };
-        // One that hangs in the kernel is left to the keeper.
+        // A process in uninterruptible sleep is left to the keeper.
         let _ = timeout(KILL_TIMEOUT, gone).await;
     }
     os.forget(name);
-    // From the pipe itself: its last words may be there before the runtime has heard of them. No more than a pipe holds: whoever
-    // has escaped may write for ever.
+    // Read the pipe directly, because tokio may not have noticed the last output yet. Read at most one pipe's
+    // capacity, because an escaped process could write forever.
     let rest = output.into_nonblocking_fd().map_err(|error| cannot(&error))?;
     let mut rest = File::from(rest).take(PIPE);
     while let Ok(length @ 1..) = rest.read(&mut piece) {
@@ -188,7 +195,8 @@ pub(crate) async fn run_program(
     Ok(Ended { status: status.unwrap_or(ExitStatus::Unknown), output: kept.text() })
 }
 
-/// Grows with each call, and over the daemons of this host: the keeper wants it so.
+/// Returns a generation number that increases with each call and across the daemons of this host, as the
+/// keeper requires.
 fn generation() -> u64 {
     static LAST: AtomicU64 = AtomicU64::new(0);
     let now = clock::wall();
@@ -196,12 +204,12 @@ fn generation() -> u64 {
     LAST.fetch_add(1, Ordering::Relaxed) + 1
 }
 
-/// The end of an output.
+/// The last [`MAX_OUTPUT`] bytes of a command's output.
 #[derive(Default)]
 struct Kept(Vec<u8>);
 
 impl Kept {
-    /// Takes what was read; whether more may come.
+    /// Appends the result of a read. Returns `false` at the end of the output or on an error.
     fn take(&mut self, piece: &[u8], length: std::io::Result<usize>) -> bool {
         let length = length.unwrap_or(0);
         self.0.extend_from_slice(&piece[..length]);

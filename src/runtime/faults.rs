@@ -1,17 +1,17 @@
-//! Faults on purpose, for `woodward chaos`: each is done through the keeper to a generation that is named, so that
-//! nothing outside the tree is ever touched, and each is over by itself.
+//! Fault injection for `woodward chaos`. A fault targets a specific generation through the keeper, so nothing
+//! outside the tree is affected. Every fault ends on its own.
 //!
-//! | fault | what is done | over |
+//! | Fault | Action | Ends |
 //! |---|---|---|
-//! | `kill` `kill-one` `kill-all` | SIGKILL to the main process, to another one of its group, to all | at once |
-//! | `hang` | SIGSTOP to the main process | SIGCONT after its time |
-//! | `slow-start` | SIGKILL; the next process is stopped at its start | SIGCONT after its time |
-//! | `exec-failure` | SIGKILL; the next start fails | with it, or after a minute |
-//! | `flood` | lines into its output | after its time |
+//! | `kill`, `kill-one`, `kill-all` | SIGKILL to the main process, to one other process, or to all | at once |
+//! | `hang` | SIGSTOP to the main process | with SIGCONT after its duration |
+//! | `slow-start` | SIGKILL, and the next process is paused as it starts | with SIGCONT after its duration |
+//! | `exec-failure` | SIGKILL, and the next start fails | with that start, or after a minute |
+//! | `flood` | writes many lines to the service's output | after its duration |
 //! | `daemon` | SIGKILL to the daemon itself | at once |
 //!
-//! What is stopped is noted in the run state *before* it is stopped: should the daemon die meanwhile, the next one lets
-//! it go on, first of all. At a launch this costs one load of a number, zero unless a fault waits for a start.
+//! A process is recorded in the run state *before* it is paused, so that the next daemon resumes it if this
+//! one dies. Unless a fault is waiting for a start, this module costs each start only an atomic load.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::{self, File, OpenOptions};
@@ -32,20 +32,20 @@ use crate::record::fact::FactLine;
 use crate::record::format::span;
 use crate::record::view::{Row, State};
 
-/// Longest time of a fault.
+/// The maximum duration of a fault.
 pub const LONGEST: Duration = Duration::from_secs(60);
-/// What waits for a start and finds none is dropped after this time.
+/// A fault that waits for the next start is dropped if there is none within this time.
 const MAX_WAIT: Duration = Duration::from_secs(60);
-/// Between two portions of a flood.
+/// The pause between two bursts of a flood.
 const WRITE_INTERVAL: Duration = Duration::from_millis(5);
-/// Writes of one portion, and lines of one write: at most 4096 bytes, which go into a pipe whole or not at all. About
-/// 30 000 lines a second.
+/// The number of writes in one burst of a flood. The total is about 30,000 lines a second.
 const WRITES_PER_INTERVAL: usize = 4;
+/// The number of lines in one write. They take less than 4096 bytes, so the write to the pipe is atomic.
 const LINES: usize = 40;
-/// The daemon's answer is on its way before it dies.
+/// The delay before the daemon kills itself, which lets it send its reply first.
 const ANSWER_TIME: Duration = Duration::from_millis(50);
 
-/// Kinds of faults.
+/// The kinds of faults. The module documentation describes each one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[allow(missing_docs, reason = "see the table above")]
@@ -61,7 +61,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// All of them.
+    /// All kinds of faults.
     pub const ALL: [Kind; 8] = [
         Kind::Kill,
         Kind::KillOne,
@@ -73,7 +73,7 @@ impl Kind {
         Kind::Daemon,
     ];
 
-    /// As it is written.
+    /// Returns the name that is used on the command line and in events.
     pub fn name(self) -> &'static str {
         match self {
             Kind::Kill => "kill",
@@ -87,37 +87,37 @@ impl Kind {
         }
     }
 
-    /// The way back.
+    /// Returns the kind with this name.
     pub fn named(name: &str) -> Option<Kind> {
         Kind::ALL.into_iter().find(|kind| kind.name() == name)
     }
 }
 
-/// One fault that is asked for.
+/// A request to inject one fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// Whom; of a `daemon` fault the tree.
+    /// The path of the target service. For a `daemon` fault, it is the ID of the tree.
     pub path: String,
-    /// Its kind.
+    /// The kind of fault.
     pub kind: Kind,
-    /// How long, where it has a length.
+    /// The duration, for the kinds that have one.
     pub time: Duration,
-    /// Which process, of those that `kill-one` may take.
+    /// Selects the process that `kill-one` kills, modulo the number of candidates.
     pub pick: u64,
-    /// Where it comes from, for the record: seed of the schedule and number in it.
+    /// The seed of the fault schedule and this fault's index in it. Both are recorded in the event.
     pub origin: (u64, u64),
 }
 
-/// What was done.
+/// The result of injecting a fault.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Done {
-    /// The generation it was done to; 0: the daemon.
+    /// The affected generation, or 0 for the daemon.
     pub generation: u64,
-    /// The clause of the record.
+    /// A description of the action, as recorded in the event.
     pub text: String,
 }
 
-/// Why it was not done.
+/// The reason why a fault was not injected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FaultError {
     /// The setting `chaos` is off.
@@ -126,15 +126,15 @@ pub enum FaultError {
     /// The child is not up.
     #[error("cannot inject {0} into {1}: it is not up")]
     NotUp(&'static str, String),
-    /// Another fault of it is not over.
+    /// An earlier fault is still active on this service.
     #[error("cannot inject {0} into {1}: its previous fault is still active")]
     Busy(&'static str, String),
-    /// The system said no.
+    /// The action itself failed.
     #[error("cannot inject {0} into {1}: {2}")]
     Failed(&'static str, String, String),
 }
 
-/// The faults of one daemon. Cheap to clone.
+/// The fault injector of a daemon. It is cheap to clone.
 #[derive(Clone)]
 pub struct Faults(Arc<Inner>);
 
@@ -143,19 +143,20 @@ struct Inner {
     os: Os,
     record: Record,
     file: Option<PathBuf>,
-    /// So many wait for a start.
+    /// The length of [`ActiveFaults::at_start`], which can be read without the lock.
     waiting: AtomicUsize,
     table: Mutex<Table>,
 }
 
 #[derive(Default)]
 struct Table {
-    /// What waits for a start, and until when.
+    /// The faults that wait for the next start of a path, each with its expiry time.
     at_start: HashMap<String, (AtStart, Time)>,
     stopped: BTreeMap<String, u64>,
     flooded: Vec<String>,
 }
 
+/// What a fault does to the next start.
 #[derive(Clone, Copy)]
 enum AtStart {
     Fail,
@@ -163,7 +164,8 @@ enum AtStart {
 }
 
 impl Faults {
-    /// `allowed`: whether any can be asked for. `run`: directory of the run state.
+    /// Creates an injector, which refuses all faults unless `allowed` is set. `run` is the directory of the
+    /// run state.
     pub fn new(allowed: bool, os: Os, record: Record, run: Option<PathBuf>) -> Faults {
         Faults(Arc::new(Inner {
             allowed,
@@ -175,7 +177,8 @@ impl Faults {
         }))
     }
 
-    /// What an earlier daemon had stopped goes on. To be called when all that was found is adopted.
+    /// Resumes the processes that an earlier daemon had paused. Call this after the running services have
+    /// been adopted.
     pub(super) fn release_left(&self) {
         let Some(file) = &self.0.file else { return };
         let Ok(text) = fs::read_to_string(file) else { return };
@@ -189,31 +192,31 @@ impl Faults {
                 );
             }
         }
-        // It would only be said once more.
+        // If the file stays, the next daemon only repeats the SIGCONT and the event.
         let _ = fs::remove_file(file);
     }
 
-    /// All processes there are, for those who look for what should not be there. `Err`: not allowed; `None`: without
-    /// control groups nobody can tell.
+    /// Returns the processes of every generation, so that a chaos test can look for strays. Returns `None`
+    /// without cgroups, and fails if chaos testing is disabled.
     pub fn processes(&self) -> Result<Option<Vec<Members>>, FaultError> {
         self.allowed()?;
         Ok(self.0.os.processes())
     }
 
-    /// Its name in version 0.1.
+    /// The name of [`Faults::processes`] in version 0.1.
     #[doc(hidden)]
     pub fn census(&self) -> Result<Option<Vec<Members>>, FaultError> {
         self.processes()
     }
 
-    /// Does it. `row`: of the child as it is now. Must be called inside the tokio runtime.
+    /// Injects a fault. `row` is the target's current status. It must be called inside a tokio runtime.
     pub fn inject(&self, fault: &Fault, row: Option<&Row>) -> Result<Done, FaultError> {
         self.allowed()?;
         let (name, path) = (fault.kind.name(), &fault.path);
         if fault.kind == Kind::Daemon {
             tokio::spawn(async {
                 tokio::time::sleep(ANSWER_TIME).await;
-                // What it is told cannot be told: it is gone.
+                // If this succeeds, it does not return.
                 let _ = nix::sys::signal::raise(nix::sys::signal::Signal::SIGKILL);
             });
             return Ok(self.done(fault, 0, format!("SIGKILL to the daemon, pid {}", std::process::id())));
@@ -273,7 +276,7 @@ impl Faults {
         Ok(self.done(fault, generation, text))
     }
 
-    /// A start that is to fail, and how.
+    /// Returns the error with which this start must fail, if an `exec-failure` fault is waiting for it.
     pub(super) fn at_launch(&self, path: &str) -> Option<SpawnError> {
         if self.0.waiting.load(Ordering::Relaxed) == 0 {
             return None;
@@ -286,7 +289,7 @@ impl Faults {
         })
     }
 
-    /// A process has been started: perhaps it is to be slow.
+    /// Pauses a process that has just started, if a `slow-start` fault is waiting for it.
     pub(super) fn started(&self, path: &str, generation: u64) {
         if self.0.waiting.load(Ordering::Relaxed) == 0 {
             return;
@@ -321,7 +324,7 @@ impl Faults {
             || table.flooded.iter().any(|flooded| flooded == path)
     }
 
-    /// One of the processes of a generation that is not its main process.
+    /// Picks one process of a generation other than its main process.
     fn other(&self, path: &str, generation: u64, main: i32, pick: u64) -> Option<i32> {
         let members = self.0.os.processes()?;
         let own = members.into_iter().find(|one| one.path == path && one.generation == generation)?;
@@ -330,6 +333,7 @@ impl Faults {
         others.get(usize::try_from(pick).ok()?).copied()
     }
 
+    /// Pauses the main process, and resumes it after `time`.
     fn stop(&self, path: &str, generation: u64, time: Duration) -> io::Result<()> {
         self.lock().stopped.insert(path.to_owned(), generation);
         if let Err(error) = self.keep() {
@@ -342,14 +346,14 @@ impl Faults {
             tokio::time::sleep(time).await;
             faults.0.os.signal(&path, generation, Role::Main, libc::SIGCONT, Scope::Main);
             faults.lock().stopped.remove(&path);
-            // An entry too many only makes the next daemon send a SIGCONT that changes nothing.
+            // A stale entry only makes the next daemon send a harmless SIGCONT.
             let _ = faults.keep();
             faults.note(&path, generation, "chaos: resumed".to_owned());
         });
         Ok(())
     }
 
-    /// Who is stopped, for the next daemon.
+    /// Saves the list of paused processes for the next daemon.
     fn keep(&self) -> io::Result<()> {
         let Some(file) = &self.0.file else { return Ok(()) };
         let table = self.lock();
@@ -369,13 +373,13 @@ impl Faults {
         tokio::spawn(async move {
             tokio::time::sleep(MAX_WAIT).await;
             let mut table = faults.lock();
-            // Meanwhile another one may wait.
+            // A newer fault may be waiting for the same path by now.
             table.at_start.retain(|waiting, (_, end)| *waiting != path || *end > until);
             faults.0.waiting.store(table.at_start.len(), Ordering::Relaxed);
         });
     }
 
-    /// Lines into the pipe of a child, as many as fit: nobody is kept waiting for them.
+    /// Writes lines to a service's output pipe for `time`, without ever blocking.
     fn flood(&self, path: &str, output: &OwnedFd, time: Duration) -> io::Result<()> {
         let mut pipe = not_blocking(output)?;
         let line = "chaos: one of very many lines that nobody needs, and that everybody has to cope with\n";
@@ -386,7 +390,7 @@ impl Faults {
             let end = clock::now() + time;
             while clock::now() < end {
                 for _ in 0..WRITES_PER_INTERVAL {
-                    // A full pipe takes none, and that is enough of a flood.
+                    // A write fails if the pipe is full, which is flood enough.
                     let _ = pipe.write(portion.as_bytes());
                 }
                 tokio::time::sleep(WRITE_INTERVAL).await;
@@ -401,7 +405,7 @@ impl Faults {
         let fact =
             FactLine::note(clock::wall(), 0, &fault.path, generation, "chaos", format!("chaos: {text}"));
         self.0.record.fact(fact.with("fault", fault.kind.name()).with("seed", seed).with("n", n));
-        // At once: no turn of the kernel may follow.
+        // Flush now, because no turn of the dispatcher may follow.
         self.0.record.keep();
         Done { generation, text }
     }
@@ -416,7 +420,7 @@ impl Faults {
     }
 }
 
-/// The same pipe with a state of its own: the child's end goes on blocking.
+/// Reopens a pipe in non-blocking mode, which leaves the service's own descriptor blocking.
 fn not_blocking(output: &OwnedFd) -> io::Result<File> {
     let path = format!("/proc/self/fd/{}", output.as_raw_fd());
     OpenOptions::new().write(true).custom_flags(libc::O_NONBLOCK).open(path)

@@ -1,15 +1,16 @@
-//! Trees with `[failover]`: they run when a cluster says so, not by being in a file.
+//! Failover groups: trees with `[failover]`, which run only while the cluster assigns them to this node.
 //!
-//! The kernel has them in its table like all others, and leaves them out until it is told ([`Handle::activate`]). What becomes
-//! of one it tells whoever decides where it runs, by the epoch of the activation, so that what is late is known to be.
+//! The dispatcher loads them like other trees but starts one only on [`Handle::activate`]. It reports each
+//! group's progress to the cluster task. Reports carry the epoch of the activation, so that stale ones can be
+//! recognized.
 //!
 //! ```text
-//! Away ──plant──► Planted ──uproot, a person's stop, its own end──► (engine stops it) ──TreeEnded──► Away
+//! inactive ──activate──► active ──deactivate, manual stop or termination──► stopping ──TreeEnded──► inactive
 //! ```
 //!
-//! When the right to run is over, everything of these trees has been killed by the keeper. The kernel hears of it
-//! ([`Handle::term_over`]) before it hears of any of these ends: it stops the trees without patience, so that no supervisor
-//! takes for a crash, and starts again, what may not run.
+//! When the lease expires, the keeper kills every process of these trees. The dispatcher learns of the expiry
+//! ([`Handle::term_over`]) before it sees any of the exits, and stops the trees at once. Otherwise a
+//! supervisor would take the exits for crashes and restart the services.
 
 pub(crate) mod changes;
 pub(crate) mod pending_hooks;
@@ -26,54 +27,55 @@ use woodward_engine::effect::TreeEnd;
 use super::inbox::Input;
 use super::{Handle, Who};
 
-/// What a service is told of its group, and a number that only grows with each owner.
+/// The fencing token that is passed to the services of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Token {
-    /// The fencing token.
+    /// The value of the token, which increases with each activation.
     pub epoch: u64,
-    /// A file with the same number.
+    /// A file that contains the same number.
     pub file: PathBuf,
 }
 
-/// Something has become of a group's tree.
+/// A report about a group's tree, from the dispatcher to the cluster task.
 #[derive(Clone, Debug, PartialEq)]
 pub struct News {
-    /// Name of the group.
+    /// The name of the group.
     pub group: Arc<str>,
-    /// Of which activation; of a tree that is away 0.
+    /// The epoch of the activation, or 0 if the report does not belong to one.
     pub epoch: u64,
-    /// What happened.
+    /// The content of the report.
     pub what: Happening,
 }
 
-/// See [`News`].
+/// The content of a [`News`] report.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Happening {
-    /// All of it is ready: the root is up.
+    /// The whole tree is ready.
     Ready,
-    /// Something in it was restarted.
+    /// A child of the tree was restarted.
     Restarted,
-    /// Something in it was killed and is not gone.
+    /// A process of the tree was killed but has not exited.
     Stuck,
-    /// Nothing of it runs any more.
+    /// The tree has terminated, and none of its processes is left.
     Ended {
-        /// How the tree ended.
+        /// How the tree terminated.
         how: TreeEnd,
-        /// Who has stopped it, if that was a person.
+        /// The operator who stopped the tree, if it was stopped manually.
         by: Option<Who>,
-        /// What was last said of a child of it that failed: `b: exit 1, 4 times in 5s`; empty: nothing.
+        /// The last failure of a child, such as `b: exit 1, 4 times in 5s`. It is empty if there was none.
         words: String,
     },
-    /// A person wants it up, and it is away.
+    /// An operator asked to start the group, which is not active on this node.
     Wanted {
-        /// Who asked for it.
+        /// The operator who asked.
         by: Who,
     },
-    /// Its rules are others: another plan was applied.
+    /// A new plan was applied to the group.
     Replanned,
 }
 
-/// What kernel and cluster share of the groups. Cheap to clone; the default is for programs without a cluster.
+/// The state of the failover groups that the dispatcher and the cluster task share. It is cheap to clone. Use
+/// the default value if there is no cluster.
 #[derive(Clone, Default)]
 pub struct Groups(Arc<Shared>);
 
@@ -84,7 +86,7 @@ struct Shared {
     tokens: Mutex<HashMap<Arc<str>, Token>>,
     /// The groups whose lease has expired since they were last activated.
     expired: Mutex<HashSet<Arc<str>>>,
-    /// The run state, where [`pending_hooks`] are recorded.
+    /// The directory of the run state, where [`pending_hooks`] are recorded.
     run: OnceLock<PathBuf>,
     review: OnceLock<Box<dyn changes::Review>>,
 }
@@ -93,13 +95,15 @@ struct Shared {
 pub const GIVEN_TOKEN: &str = "WOODWARD_FENCING_TOKEN";
 
 impl Groups {
-    /// Without a cluster of woodward's own, for trees that another one starts: they find the token that it was started with.
+    /// Creates the state for trees that an external cluster manager starts. Their services receive the tokens
+    /// given here.
     pub fn given(node: &str, trees: impl IntoIterator<Item = (Arc<str>, Token)>) -> Groups {
         let tokens = Mutex::new(trees.into_iter().collect());
         Groups(Arc::new(Shared { node: node.to_owned(), tokens, ..Shared::default() }))
     }
 
-    /// For this node; `news` goes to the cluster. `running`: groups that go on where an earlier daemon left them.
+    /// Creates the state for a node of a woodward cluster. Reports are sent to `news`. `running` lists the
+    /// groups that an earlier daemon left running.
     pub fn new(
         node: &str,
         news: UnboundedSender<News>,
@@ -109,7 +113,7 @@ impl Groups {
         Groups(Arc::new(Shared { node: node.to_owned(), news: Some(news), tokens, ..Shared::default() }))
     }
 
-    /// The token of a group, from now on.
+    /// Sets the fencing token of a group.
     pub fn give(&self, group: &Arc<str>, token: Token) {
         self.lock().insert(group.clone(), token);
     }
@@ -134,7 +138,8 @@ impl Groups {
         self.0.expired.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Groups of woodward's own cluster that have a token.
+    /// Returns the name and epoch of each group that has a token. It is empty unless this node is in a
+    /// woodward cluster.
     pub(super) fn tokens(&self) -> Vec<(Arc<str>, u64)> {
         if self.0.news.is_none() {
             return Vec::new();
@@ -142,14 +147,16 @@ impl Groups {
         self.lock().iter().map(|(group, token)| (group.clone(), token.epoch)).collect()
     }
 
+    /// Sends a report to the cluster task, if there is one.
     pub(super) fn tell(&self, group: &str, epoch: u64, what: Happening) {
         if let Some(news) = &self.0.news {
-            // A cluster that has ended ends the daemon.
+            // If the cluster task is gone, the daemon is about to exit.
             let _ = news.send(News { group: group.into(), epoch, what });
         }
     }
 
-    /// What every process of a group finds in its environment; nothing for all others.
+    /// Returns the environment variables for the processes of a group. It is empty if `path` is not in a
+    /// group.
     pub(super) fn additions(&self, path: &str) -> Vec<(&'static str, String)> {
         let group = root(path);
         let Some(token) = self.lock().get(group).cloned() else { return Vec::new() };
@@ -172,13 +179,13 @@ impl fmt::Debug for Groups {
     }
 }
 
-/// The group's part of a path.
+/// Returns the first part of a path, which is the ID of its tree.
 pub(super) fn root(path: &str) -> &str {
     path.split('/').next().unwrap_or(path)
 }
 
 impl Handle {
-    /// Starts a group's tree under this token. What becomes of it is told.
+    /// Starts a group's tree with this fencing token. Its progress is reported as [`News`].
     pub fn activate(&self, group: &Arc<str>, token: Token) {
         let epoch = token.epoch;
         self.groups.expired().remove(group);
@@ -186,29 +193,31 @@ impl Handle {
         self.inbox.post(Input::Activate { group: group.clone(), epoch });
     }
 
-    /// Its name in version 0.1.
+    /// The name of [`Handle::activate`] in version 0.1.
     #[doc(hidden)]
     pub fn plant(&self, group: &Arc<str>, token: Token) {
         self.activate(group, token);
     }
 
-    /// Its name in version 0.1.
+    /// The name of [`Handle::deactivate`] in version 0.1.
     #[doc(hidden)]
     pub fn uproot(&self, group: &Arc<str>, epoch: u64, kill: bool) {
         self.deactivate(group, epoch, kill);
     }
 
-    /// The token of a group that goes on.
+    /// Sets the fencing token of a group that is already running.
     pub fn give_token(&self, group: &Arc<str>, token: Token) {
         self.groups.give(group, token);
     }
 
-    /// Stops the tree of this activation, in order, or with `kill` at once. Told when it has ended, also if it had before.
+    /// Stops the activation `epoch` of a group in order, or kills it at once with `kill`.
+    /// [`Happening::Ended`] is reported even if the tree had already terminated.
     pub fn deactivate(&self, group: &Arc<str>, epoch: u64, kill: bool) {
         self.inbox.post(Input::Deactivate { group: group.clone(), epoch, kill });
     }
 
-    /// Everything of all groups was killed, or is going to be right after this call: no tree of them may restart anything.
+    /// Reports that the lease has expired. The processes of all groups have been or are about to be killed,
+    /// and must not be restarted.
     pub fn term_over(&self) {
         let groups = self.groups.tokens();
         self.groups.expired().extend(groups.into_iter().map(|(group, _)| group));

@@ -1,9 +1,11 @@
-//! The kernel's mailbox: a queue in front of its actor, emptied as a whole in one turn.
+//! The dispatcher's input queue, which is drained in each turn.
 //!
-//! The engine wants all events of a moment before it hears that time has passed, and one publication of the view for
-//! all of them. An actor's own mailbox cannot say that it is empty, so it only carries the word that a turn is due,
-//! and what there is to do waits here. Unbounded: who fills it is bounded (one outcome per step of a worker, one
-//! request per connection).
+//! The engine must see all pending input events before it handles deadlines, and the view should be published
+//! once for all of them. A ractor mailbox cannot report that it is empty, so it carries only the [`Turn`]
+//! message and the inputs wait here.
+//!
+//! The queue is unbounded because its producers are bounded: one event per step of a worker, and one request
+//! per connection.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,50 +20,51 @@ use super::worker::WorkerEvent;
 use super::{InstanceError, ServiceAction, ServiceActionError, Who};
 use crate::plan::WorkerPlan;
 
-/// A turn of the kernel is due.
+/// The message that makes the dispatcher run a turn.
 pub(super) struct Turn;
 
-/// What the kernel has to look at.
+/// An input to the dispatcher.
 pub(super) enum Input {
     /// A request for the engine.
     Request { path: Box<str>, verb: Verb, who: Who, answer: oneshot::Sender<Reply> },
-    /// An instance of a template.
+    /// A request to start an instance of a template.
     Instance { path: Box<str>, args: Vec<(String, String)>, who: Who, answer: InstanceAnswer },
-    /// A child that no plan has.
+    /// A request to add a child that is in no plan.
     Child { above: Box<str>, branch: Box<Branch>, who: Who, answer: oneshot::Sender<Reply> },
-    /// Something has happened to a generation that has no actor.
+    /// A generation without an actor has steps to take.
     Look { generation: Gen },
-    /// A signal or a reload.
+    /// A request to signal or reload a service.
     ServiceAction {
         path: Box<str>,
         action: ServiceAction,
         who: Who,
         answer: oneshot::Sender<Result<(), ServiceActionError>>,
     },
-    /// A signal that an init was sent.
+    /// A signal to forward, which woodward received as an init process.
     PassOn { path: Box<str>, signal: i32, answer: oneshot::Sender<Result<(), ServiceActionError>> },
-    /// A worker has something to say.
+    /// An event from a worker.
     WorkerEvent { generation: Gen, event: WorkerEvent },
-    /// A worker's actor failed; sent by the kernel to itself, so that everything the worker said goes before.
+    /// A worker's actor has failed. The dispatcher posts this to itself, so that the worker's earlier events
+    /// are handled first.
     WorkerFailed { actor: ractor::ActorId, why: String },
-    /// A tree was read anew.
+    /// A new plan for a tree.
     Apply { proposal: Box<Proposal>, dry: bool, who: Who, answer: oneshot::Sender<Verdict> },
     /// A part of an apply that the engine does not carry out.
     ApplyStep(Box<ApplyStep>),
-    /// A group's tree is to run.
+    /// The cluster starts a failover group on this node.
     Activate { group: Arc<str>, epoch: u64 },
-    /// A group's tree is to end.
+    /// The cluster stops a failover group on this node.
     Deactivate { group: Arc<str>, epoch: u64, kill: bool },
-    /// What runs in any group has been killed.
+    /// The lease has expired, and the processes of all failover groups have been killed.
     TermOver,
-    /// Ordered stop of everything.
+    /// A request to stop all trees in order.
     ShutDown { who: Who },
-    /// No more patience: kill everything.
+    /// A request to kill everything at once.
     KillAll,
-    /// The kernel is to hold this path, and to panic.
+    /// Makes the dispatcher put this path on hold and then panic.
     #[cfg(test)]
     Poison { path: Box<str> },
-    /// The worker of this path is to panic.
+    /// Makes the worker of this path panic.
     #[cfg(test)]
     Fault { path: Box<str> },
 }
@@ -81,10 +84,11 @@ pub(super) enum ApplyStep {
     Unfinished { tree: String, answer: oneshot::Sender<Vec<String>> },
 }
 
-/// Where the answer to [`Input::Instance`] goes: the engine's, and the path of what was started.
+/// The reply channel of [`Input::StartInstance`]. It carries the engine's reply and the path of the new
+/// instance.
 pub(super) type InstanceAnswer = oneshot::Sender<Result<(Reply, Option<String>), InstanceError>>;
 
-/// The sending side. Cheap to clone.
+/// A handle to the dispatcher's input queue. It is cheap to clone.
 #[derive(Clone, Default)]
 pub(super) struct Inbox(Arc<Mutex<Queue>>);
 
@@ -96,19 +100,19 @@ struct Queue {
 
 #[derive(Default)]
 enum State {
-    /// The kernel's actor is not there yet.
+    /// The dispatcher's actor has not started yet or has exited.
     #[default]
     Closed,
-    /// Nothing has been said since the last turn began.
+    /// No turn is running or requested.
     Quiet(ActorRef<Turn>),
-    /// A turn is on its way.
+    /// A [`Turn`] message has been sent.
     Called(ActorRef<Turn>),
-    /// It has begun, and takes whatever comes meanwhile.
+    /// A turn is running, and it will also handle inputs that arrive meanwhile.
     Busy(ActorRef<Turn>),
 }
 
 impl Inbox {
-    /// From now on turns are called for.
+    /// Connects the queue to the dispatcher's actor, so that inputs trigger turns.
     pub(super) fn open(&self, kernel: ActorRef<Turn>) {
         let mut queue = self.lock();
         queue.state = State::Quiet(kernel);
@@ -117,14 +121,14 @@ impl Inbox {
         }
     }
 
-    /// Drops what waits and whatever comes: nobody will look at it.
+    /// Drops all queued and future inputs.
     pub(super) fn close(&self) {
         let mut queue = self.lock();
         queue.state = State::Closed;
         queue.inputs.clear();
     }
 
-    /// Puts something in; dropped when the kernel is gone, which whoever waits for an answer notices.
+    /// Queues an input. If the dispatcher is gone, the input is dropped, which closes its reply channel.
     pub(super) fn post(&self, input: Input) {
         let mut queue = self.lock();
         if !matches!(queue.state, State::Closed) {
@@ -133,23 +137,23 @@ impl Inbox {
         }
     }
 
-    /// Calls for a turn.
+    /// Requests a turn, unless one is already requested or running.
     pub(super) fn call(&self) {
         self.lock().call();
     }
 
-    /// Puts everything that waits into `inputs`, which is empty; the turn has begun, or goes on.
+    /// Moves all queued inputs into `inputs`, which must be empty, and marks a turn as running.
     pub(super) fn take(&self, inputs: &mut VecDeque<Input>) {
         let mut queue = self.lock();
         queue.state = match std::mem::take(&mut queue.state) {
             State::Called(kernel) | State::Quiet(kernel) | State::Busy(kernel) => State::Busy(kernel),
             State::Closed => State::Closed,
         };
-        // Each keeps the room it has.
+        // Swapping reuses the allocations of both queues.
         std::mem::swap(&mut queue.inputs, inputs);
     }
 
-    /// Ends a turn, whether it took anything or not. Another one is called for if there is more to do: `again`, or something waits.
+    /// Ends a turn. It requests another one if `again` is set or inputs are waiting.
     pub(super) fn rest(&self, again: bool) {
         let mut queue = self.lock();
         queue.state = match std::mem::take(&mut queue.state) {

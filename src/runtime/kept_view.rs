@@ -1,6 +1,7 @@
-//! The view as it is kept. Of most services there is nothing to say but that they are up: such a row takes fifty bytes, where a
-//! [`Row`] with room for all that may be said takes four hundred. The [`View`] is made of them when somebody asks, and is gone
-//! when nobody has it any more.
+//! The compact form in which the published view is stored.
+//!
+//! Most services are simply up. Such a row takes about 50 bytes here, compared with 400 for a full [`Row`].
+//! The full [`View`] is built on demand and freed when its last user drops it.
 
 use std::borrow::Cow;
 use std::num::NonZero;
@@ -12,30 +13,30 @@ use super::view::{Kind, Limit, Row, State, View};
 use crate::record::condition::Count;
 use crate::record::format::{exit, rfc3339};
 
-/// One publication.
+/// One published version of the view.
 #[derive(Default)]
 pub(super) struct KeptView {
-    /// As in [`View`].
+    /// The same as [`View::version`].
     pub(super) version: u64,
     pub(super) started: Arc<str>,
-    /// In chunks, so that a change copies the rows of one chunk and not the forest.
+    /// The rows, in chunks, so that a change copies only one chunk.
     pub(super) chunks: Vec<Arc<Vec<KeptRow>>>,
-    /// What was made of it, as long as somebody has that.
+    /// The full view, cached for as long as it is in use.
     made: Mutex<Weak<View>>,
 }
 
-/// A row.
+/// A status row in compact or full form.
 #[derive(Clone)]
 pub(super) enum KeptRow {
     Plain(PlainRow),
     Whole(Arc<Row>),
 }
 
-/// One of which nothing else is to be said.
+/// A row whose other fields all have their default values.
 #[derive(Clone)]
 pub(super) struct PlainRow {
     pub(super) path: Arc<str>,
-    /// Milliseconds since 1970.
+    /// The time of the last state change, in milliseconds since the Unix epoch.
     pub(super) since: u64,
     pub(super) generation: u64,
     pub(super) pid: Option<NonZero<i32>>,
@@ -50,7 +51,7 @@ impl KeptView {
         KeptView { version, started, chunks, made: Mutex::default() }
     }
 
-    /// Whole; the same one for all who ask at the same time.
+    /// Returns the full view. Concurrent callers share one copy.
     pub(super) fn view(&self) -> Arc<View> {
         let mut made = self.made.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(view) = made.upgrade() {
@@ -63,7 +64,7 @@ impl KeptView {
         view
     }
 
-    /// Whole rows, one after the other: all together those of ten thousand services take megabytes.
+    /// Yields the full rows one at a time, which avoids allocating megabytes for ten thousand services.
     pub(super) fn rows(&self) -> impl Iterator<Item = Cow<'_, Row>> {
         self.chunks.iter().flat_map(|chunk| chunk.iter()).map(|row| match row {
             KeptRow::Plain(row) => Cow::Owned(row.whole()),

@@ -1,18 +1,23 @@
-//! The kernel: one actor that owns the engine.
+//! The dispatcher: the actor that owns the engine, feeds it inputs and carries out its effects.
 //!
-//! A *turn* empties the mailbox: every input is handed to the engine and what that decides is carried out, effect by
-//! effect, before the next input is looked at. Then, all of this moment having been heard, deadlines that are due act
-//! (`Tick`); the view is published, at once if somebody waits for an answer, else after [`MAX_VIEW_AGE`] at most; requests
-//! are answered; the one timer is set. Nothing in a turn waits for a child:
-//! outcomes come back as inputs. A turn that has carried out [`EFFECTS_PER_TURN`] effects ends early and calls for the next one,
-//! so that other tasks breathe while a big pool stops. Orders to the keeper that a turn gives go together.
+//! It works in *turns*. A turn does the following:
 //!
-//! What changes is written to the journal of the run state ([`keep`]) before a start that follows from it goes out, and
-//! at the end of a turn before anybody is answered. A daemon that begins, and a kernel whose turn has panicked, go on
-//! from there ([`take_over`]).
+//! 1. It hands each queued input to the engine, and carries out the resulting effects before it takes the
+//!    next input.
+//! 2. When the queue is empty, it handles the deadlines that are due (`Tick`) and runs the health checks.
+//! 3. It writes the changes to the state log ([`persist`]). Changes that lead to a start are written earlier,
+//!    before that start.
+//! 4. It publishes the view: at once if a client is waiting for a reply, otherwise within [`MAX_VIEW_AGE`].
+//! 5. It sends the replies and sets the timer.
 //!
-//! Who held or stopped what, why a start failed, which process it is: what the engine does not need to decide is kept
-//! beside it, by path or generation, and joined when a fact is recorded or a row printed.
+//! A turn never waits for a child; results come back as inputs. Its requests to the keeper are sent as one
+//! batch. After [`EFFECTS_PER_TURN`] effects it ends early and requests another turn, so that other tasks can
+//! run while a large pool stops.
+//!
+//! A new daemon, or a dispatcher that has panicked, continues from the state log ([`take_over`]).
+//!
+//! Details that the engine does not need, such as PIDs, error texts and who stopped a service, are stored
+//! here. They are added when an event is recorded or a status row is built.
 
 mod alarm;
 mod apply;
@@ -68,16 +73,16 @@ use keep::Unsaved;
 use starts::Starts;
 use tell::Untold;
 
-/// Effects carried out in one turn.
+/// The most effects that one turn carries out.
 const EFFECTS_PER_TURN: usize = 256;
-/// What queues have room for between turns: a few crashes at once.
+/// The capacity that queues keep between turns, which is enough for a few simultaneous crashes.
 const ROOM: usize = 64;
-/// How old a published view may be while things happen.
+/// How far the published view may lag behind while changes keep arriving.
 const MAX_VIEW_AGE: Duration = Duration::from_millis(5);
-/// A worker whose actor panics more often than this for one generation is given up, and the generation killed.
+/// A generation is killed if its worker panics more often than this.
 const MAX_PANICS: u32 = 3;
 
-/// Starts a kernel; see [`super::start`].
+/// Starts a dispatcher. See [`super::start`].
 pub(super) async fn start(
     kernel_config: KernelConfig,
     plans: Vec<Plan>,
@@ -100,11 +105,11 @@ pub(super) async fn start(
     let (end, ended) = oneshot::channel();
     let setup = Setup { handle: handle.clone(), kernel_config, plans, end };
     let kernel = Actor::spawn(None, KernelActor, setup).await;
-    debug_assert!(kernel.is_ok(), "a kernel has no name that could be taken and starts without fail");
+    debug_assert!(kernel.is_ok(), "the dispatcher is unnamed, so spawning it cannot fail");
     (handle, ended)
 }
 
-/// The actor; everything is in [`Kernel`].
+/// The ractor actor. Its state is the [`Dispatcher`].
 struct KernelActor;
 
 struct Setup {
@@ -135,8 +140,8 @@ impl Actor for KernelActor {
         }
     }
 
-    /// A worker's end is what the worker says; this is the safety net for a panic in its actor. The event overtakes
-    /// messages, so it queues behind what the worker had still to say.
+    /// Handles a panic in a worker's actor; a normal exit is reported by the worker itself. Supervision
+    /// events overtake messages, so the failure is queued behind the worker's earlier events.
     async fn handle_supervisor_evt(
         &self,
         _: ActorRef<Turn>,
@@ -155,11 +160,14 @@ impl Actor for KernelActor {
     }
 }
 
+/// The engine, and all state that is needed to carry out its effects.
 struct Kernel {
     engine: Engine,
     inbox: Inbox,
     inputs: VecDeque<Input>,
+    /// The effects that wait to be carried out.
     effects: VecDeque<Effect>,
+    /// The buffer into which the engine writes the effects of one input event.
     decided: Vec<Effect>,
     context: Arc<WorkerContext>,
     tasks: Tasks,
@@ -167,27 +175,30 @@ struct Kernel {
     table: Table,
     children: HashMap<Arc<str>, Arc<Child>>,
     live: HashMap<Gen, Live>,
-    /// Generations whose last word has been heard; they are needed until its effects are carried out.
+    /// The generations whose final event has arrived. They stay in `live` until its effects have been carried
+    /// out.
     gone: Vec<Gen>,
-    /// The start attempt whose fact was the last one: the start itself follows.
+    /// The generation and incident of the latest `Starting` fact. The `Start` effect that follows takes its
+    /// incident from here.
     starting: Option<(Gen, Incident)>,
     starts: Starts,
-    /// Facts that wait for the effect behind them: a start goes out before they are put into words.
+    /// Facts that have not been recorded yet. Formatting them is deferred so that a start behind them is sent
+    /// first.
     untold: Vec<Untold>,
     requests: Requests,
     annotations: Annotations,
-    /// What services had said of themselves when an earlier daemon wrote it down.
+    /// The sd_notify states that were restored from the state log, until their services are adopted.
     recalled: BTreeMap<String, Notified>,
-    /// Generations that have said something of themselves that is not in the journal yet.
+    /// The generations whose sd_notify state has changed since it was written to the state log.
     spoken: BTreeSet<Gen>,
     journal: Journal,
-    /// What the events of this turn have changed that is not in the journal yet, but for the one looked at now.
+    /// The unsaved changes from the inputs of this turn that have been fully handled.
     committed: Unsaved,
-    /// What that one has.
+    /// The unsaved changes from the input that is being handled. They are discarded if it causes a panic.
     unsaved: Unsaved,
-    /// Paths that have changed just now.
+    /// A reusable buffer for the paths that the engine has just changed.
     changed: Vec<PathId>,
-    /// What is being looked at now, for the record of a panic.
+    /// The input that is being handled, for the report of a panic.
     hearing: TurnInputs,
     panics: VecDeque<Time>,
     publisher: Publisher,
@@ -200,38 +211,38 @@ struct Kernel {
     block: Block,
     plans: Arc<ArcSwap<Vec<Arc<RunningPlan>>>>,
     applied: Arc<ArcSwap<Applied>>,
-    /// Keys because of which the last apply restarts a path.
+    /// For each path that the last apply restarts, the changed keys that cause the restart.
     changes: HashMap<String, Vec<String>>,
     runs_first: Option<apply_steps::RunsFirst>,
     evict_within: Duration,
 }
 
-/// A generation with a worker.
+/// A generation that has a worker and has not finished.
 struct Live {
     worker: Arc<WorkerState>,
-    /// What it runs.
+    /// The key of the plan that it runs.
     key: Key,
     incident: Incident,
     panics: u32,
-    /// Its health, while it is up.
+    /// The state of its health checks, while it is up.
     watched: Option<Box<Watched>>,
     remarks: Option<Box<Remarks>>,
 }
 
-/// What there is to say of few generations.
+/// Details that most generations do not have, which is why they are boxed.
 #[derive(Default)]
 struct Remarks {
-    /// Why its start failed, or why it ended.
+    /// The reason why its start failed or it exited.
     error: Option<StartError>,
-    /// What it says of itself.
+    /// The state that it has reported with sd_notify.
     notified: Notified,
-    /// Why its health check failed.
+    /// The reason why its health check failed.
     sick: Option<String>,
-    /// The signal a person has sent it last.
+    /// The last signal that an operator sent to it.
     by_hand: Option<i32>,
-    /// The last signal to the init that was passed on to it, and when.
+    /// The last signal that woodward forwarded to it as an init process, and when.
     passed_on: Option<(i32, Time)>,
-    /// Processes of it that were killed when it had ended.
+    /// A description of the processes that were killed after its main process exited.
     left_behind: Option<String>,
 }
 
@@ -244,42 +255,43 @@ impl Live {
         })
     }
 
-    /// What it has said of itself; `None`: nothing.
+    /// Returns the state that the generation has reported with sd_notify, if any.
     fn notified(&self) -> Option<&Notified> {
         self.remarks.as_ref().map(|remarks| &remarks.notified)
     }
 }
 
-/// Requests that wait for the engine's answer, and answers that wait for the view.
+/// The requests that wait for the engine's reply, and the replies that wait for the view to be published.
 #[derive(Default)]
 struct Requests {
     last: u64,
     waiting: HashMap<ReqId, Answer>,
     answered: Vec<(Answer, Reply)>,
-    /// Who asked for what is being carried out now.
+    /// The user whose request is being carried out.
     asking: Option<Who>,
 }
 
+/// Where the reply to a request is sent.
 enum Answer {
     Plain(oneshot::Sender<Reply>),
-    /// With its key, and its path once that has started.
+    /// The start of an instance, with its key and, once it has started, its path.
     Instance(InstanceAnswer, Option<Key>, Option<String>),
 }
 
-/// Trees that run, and how the others ended.
+/// The running trees, the results of the others, and the state of the daemon's shutdown.
 struct Trees {
     running: Vec<PathId>,
     not_ready: Vec<PathId>,
-    /// Whoever started woodward has been told that all are ready.
+    /// Whether `READY=1` has been sent to the service manager.
     told: bool,
-    /// The exit status that stands for the last start that failed in a tree.
+    /// For each tree, the exit status that represents its last failed start.
     refused: HashMap<String, i32>,
     ends: Ends,
     stop: Stop,
     end: Option<oneshot::Sender<Ends>>,
 }
 
-/// What a turn looks at.
+/// A summary of the input that a turn is handling.
 #[derive(Clone, Debug)]
 enum TurnInputs {
     Deadlines,
@@ -299,7 +311,7 @@ impl TurnInputs {
             Input::WorkerFailed { .. } => TurnInputs::Other("the failure of a worker"),
             Input::ServiceAction { .. } | Input::PassOn { .. } => TurnInputs::Other("a signal to a child"),
             Input::Apply { .. } | Input::ApplyStep(_) => TurnInputs::Other("an apply"),
-            Input::ShutDown { .. } | Input::KillAll => TurnInputs::Other("the stop of everything"),
+            Input::ShutDown { .. } | Input::KillAll => TurnInputs::Other("a shutdown request"),
             Input::Activate { .. } | Input::Deactivate { .. } | Input::TermOver => {
                 TurnInputs::Other("a cluster message")
             }
@@ -309,7 +321,7 @@ impl TurnInputs {
     }
 }
 
-/// Whether the daemon is to end.
+/// How far the daemon's shutdown has progressed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Stop {
     No,
@@ -438,14 +450,15 @@ impl Kernel {
         }
         let any = !self.trees.running.is_empty() || self.has_groups();
         let settled = self.effects.is_empty() && any;
-        // After the death of a keeper there is another one to be told, though nothing became ready.
+        // Readiness is derived from the state, because a new keeper must be notified even if no tree has just
+        // become ready.
         let all_ready = settled && self.trees.not_ready.is_empty() && !self.trees.told;
         if self.effects.is_empty() {
-            // Else the next turn goes on with what somebody has asked for.
+            // While effects remain, the next turn continues the same user's request.
             self.requests.asking = None;
         }
         self.make_rounds();
-        // A verdict's facts are told before the view shows what came of it.
+        // Record the events of a health verdict before the view shows its consequences.
         self.carry_out(&mut left);
         again |= !self.effects.is_empty();
         self.admit_waiting();
@@ -465,12 +478,12 @@ impl Kernel {
             self.published = now;
         }
         if all_ready {
-            // Last: whoever hears it and asks is told the same.
+            // Notify after publishing, so that a client that reacts to the notification sees the same state.
             self.trees.told = true;
             self.context.os.notify(&[NotifyState::Ready]);
         }
         for (answer, reply) in self.requests.answered.drain(..) {
-            // Whoever asked may have gone away.
+            // The client may have disconnected.
             match answer {
                 Answer::Plain(answer) => drop(answer.send(reply)),
                 Answer::Instance(answer, _, path) => drop(answer.send(Ok((reply, path)))),
@@ -480,7 +493,7 @@ impl Kernel {
         let dues = [self.engine.next_deadline(), self.monitor.next(), self.starts.deadline(now), next];
         self.alarm.set(dues.into_iter().flatten().min());
         self.end_if_over();
-        // A turn that has started thousands must not keep the room it took.
+        // Release the memory of a turn that started thousands of services.
         self.effects.shrink_to(ROOM);
         self.decided.shrink_to(ROOM);
         self.untold.shrink_to(ROOM);
@@ -520,7 +533,7 @@ impl Kernel {
             #[cfg(test)]
             Input::Poison { path } => {
                 self.ask(&path, Verb::Hold { until: None });
-                panic!("a fault in the kernel");
+                panic!("a fault in the dispatcher");
             }
             #[cfg(test)]
             Input::Fault { path } => {
@@ -530,7 +543,7 @@ impl Kernel {
         }
     }
 
-    /// Everything is stopped in order, then the daemon ends.
+    /// Stops all trees in order, after which the daemon exits.
     fn shut_down(&mut self, who: Who) {
         self.requests.asking = Some(who);
         self.trees.stop = self.trees.stop.max(Stop::Ordered);
@@ -541,7 +554,7 @@ impl Kernel {
         }
     }
 
-    /// The last word of a generation has been heard.
+    /// Marks a generation as finished after its worker's final event.
     fn let_go(&mut self, generation: Gen, path: Arc<str>) {
         self.context.os.over(&path, generation.0);
         self.unsaved.acknowledge_later(path, generation);
@@ -600,7 +613,7 @@ impl Kernel {
         }
     }
 
-    /// A service has said something of itself that stands in its row.
+    /// Marks a generation's sd_notify state as changed, for the state log and the view.
     fn spoke(&mut self, generation: Gen) {
         self.spoken.insert(generation);
         self.publisher.touch(self.engine.path_of(generation));
@@ -616,14 +629,17 @@ impl Kernel {
     /// Takes the next steps of a generation that has no actor.
     fn take_steps(&mut self, generation: Gen) {
         let Some(live) = self.live.get(&generation) else { return };
-        // A worker's state is changed in single strokes; one that was left in the middle of its steps goes on there.
+        // Each change to a worker's state is atomic, so a worker can continue after a panic between two
+        // changes.
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| live.worker.take_steps())) {
             self.step_failed(generation, &text_of(&*panic));
         }
-        // Its process may be another, or known at last.
+        // The PID may have changed or become known.
         self.publisher.touch(self.engine.path_of(generation));
     }
 
+    /// Handles a panic in a worker by giving it a new actor. After too many panics, it kills the generation
+    /// instead.
     fn step_failed(&mut self, generation: Gen, why: &str) {
         let Some(live) = self.live.get_mut(&generation) else { return };
         live.panics += 1;
@@ -655,17 +671,17 @@ impl Kernel {
                 self.tell(Event::Request { id, path, verb: Verb::StartInstance { key } });
             }
             Err(why) => {
-                // Whoever asked may have gone away.
+                // The client may have disconnected.
                 let _ = answer.send(Err(InstanceError::Arguments { path: path.into(), why }));
             }
         }
     }
 
-    /// A child that the program adds; the engine decides whether it may.
+    /// Asks the engine to add a child that the embedding program has defined.
     fn add_child(&mut self, above: Box<str>, mut branch: Branch, who: Who, answer: oneshot::Sender<Reply>) {
         let Some(child) = branch.child.take() else { return };
         if self.engine.find(&format!("{above}/{}", child.id)).is_none() {
-            // One that is there keeps its own.
+            // A child that already exists keeps its own task functions.
             branch.give(&mut self.tasks);
         }
         let child = self.table.add_branch(&above, child, branch.workers);
@@ -674,17 +690,19 @@ impl Kernel {
         self.tell(Event::Request { id, path: above, verb: Verb::StartChild(Box::new(child)) });
     }
 
-    /// A request of the kernel's own; nobody waits for the answer.
+    /// Sends the engine a request of the dispatcher's own, and ignores the reply.
     fn ask(&mut self, path: &str, verb: Verb) {
         let id = self.requests.number();
         self.tell(Event::Request { id, path: path.into(), verb });
     }
 
+    /// Hands an input event to the engine and queues the resulting effects.
     fn tell(&mut self, event: Event) {
         self.engine.handle(clock::now(), event, &mut self.decided);
         self.follow();
     }
 
+    /// Carries out queued effects until none is left or the budget `left` is used up.
     fn carry_out(&mut self, left: &mut usize) {
         while *left > 0
             && let Some(effect) = self.effects.pop_front()
@@ -698,8 +716,8 @@ impl Kernel {
         }
     }
 
-    /// Generations of which the last word has been heard. Of a child that went with its generation no row may ever
-    /// have been published, so that it has to be looked for here.
+    /// Drops the finished generations. A child that was removed with its generation is forgotten here,
+    /// because it may never have had a published row whose removal would do that.
     fn bury(&mut self) {
         for generation in std::mem::take(&mut self.gone) {
             let Some(live) = self.live.remove(&generation) else { continue };
@@ -708,7 +726,7 @@ impl Kernel {
             }
             let path = &live.worker.child.path;
             if self.engine.find(path).and_then(|id| self.engine.row(id)).is_none() {
-                // After a panic without a journal it may run by the template's own key.
+                // After a panic without a state log, an instance may be running under its template's key.
                 if let Some((template, _)) = path.split_once('#')
                     && !self.table.is_of_plan(template, live.key)
                 {
@@ -737,7 +755,7 @@ impl Kernel {
                         self.trees.not_ready.push(path);
                     }
                 }
-                // The subtree's place is made with its first process: nothing can fail here, nothing is to be waited for.
+                // A supervisor has nothing to start: its cgroup is created with its first process.
                 self.tell(Event::Started { generation });
             }
             Effect::Close { .. } => {}
@@ -769,7 +787,8 @@ impl Kernel {
             Effect::Fact(fact) => self.tell_later(fact),
             Effect::TreeEnded { path: id, how } => {
                 self.trees.running.retain(|tree| *tree != id);
-                // Stopped along with the daemon: the status of its essential child is the tree's all the same.
+                // Even in a shutdown of the daemon, the exit status of an essential child becomes the tree's
+                // result.
                 let essential = (how == TreeEnd::Stopped && self.trees.stop != Stop::No)
                     .then(|| self.engine.essential_exit(id))
                     .flatten();
@@ -785,8 +804,8 @@ impl Kernel {
         }
     }
 
-    /// A tree that gave up because of its essential child has that one's status, too. What could not be executed has the
-    /// one that a shell gives for it.
+    /// Gives a tree that gave up because of its essential child that child's exit status. If the child could
+    /// not be executed, the status is the one that a shell would return.
     fn with_status(&mut self, id: PathId, path: &str, how: TreeEnd) -> TreeEnd {
         let refused = self.trees.refused.remove(path).unwrap_or(1);
         let how = match how {
@@ -807,7 +826,7 @@ impl Kernel {
         }
         self.note_if_outdated(generation, path, key);
         let Some(child) = self.child(path, key) else {
-            // A key nobody knows can only come through the library's `start_child`.
+            // An unknown key can come only from the library's `start_child`.
             self.take_down_untold();
             self.tell(Event::Failed { generation, why: FailedStart::Error });
             return;
@@ -829,7 +848,8 @@ impl Kernel {
         self.live.insert(generation, Live { worker, key, incident, panics: 0, watched: None, remarks });
     }
 
-    /// What all generations of a child share; made at its first start.
+    /// Returns the data that all generations of a child share. It is created at the first start and when the
+    /// plan changes.
     fn child(&mut self, id: PathId, key: Key) -> Option<Arc<Child>> {
         let path = self.engine.path(id);
         let planned = self.table.worker(key).map(|entry| &entry.plan);
@@ -854,14 +874,15 @@ impl Kernel {
             let text = format!("its output is not captured: {error}");
             self.record.fact(FactLine::note(clock::wall(), 0, path, 0, "no_stream", text));
         }
-        // Of an instance the plan has the template's.
+        // The plan of an instance has the path of its template.
         let own = if *entry.plan.path == *path { entry.plan.path.clone() } else { path.into() };
         let child = Arc::new(Child::new(own, entry.plan.clone(), entry.shutdown, stream.ok()));
         self.children.insert(child.path.clone(), child.clone());
         Some(child)
     }
 
-    /// A child is no more. What was planned may be asked for its lines and its past all the same, and may come back.
+    /// Drops all data of a child that no longer exists. A child from a tree file is kept, because its output
+    /// and history can still be queried and it may come back.
     fn forget(&mut self, path: &str) {
         if self.children.get(path).is_none_or(|child| child.is_planned()) {
             return;
@@ -873,8 +894,9 @@ impl Kernel {
         self.record.forget(path);
     }
 
-    /// The daemon ends with its trees; a tree that a person stopped may be started again, and one that a cluster places
-    /// may be given back, so they only count when the daemon is to stop anyway.
+    /// Returns whether the daemon should exit, which it does when all its trees have terminated. It keeps
+    /// running after a manual stop, or if it has failover groups, because those trees can be started again. A
+    /// shutdown overrides that.
     fn is_over(&self) -> bool {
         let by_hand = |(_, how): &(String, TreeEnd)| *how == TreeEnd::Stopped;
         let over = self.trees.ends.last().is_some_and(|end| !by_hand(end)) && !self.has_groups();
@@ -886,7 +908,7 @@ impl Kernel {
         if self.is_over()
             && let Some(end) = self.trees.end.take()
         {
-            // The daemon may have gone already.
+            // The send below fails only if the daemon has stopped waiting.
             self.journal.remove();
             let _ = end.send(std::mem::take(&mut self.trees.ends));
         }
@@ -899,6 +921,7 @@ impl Requests {
         ReqId(self.last)
     }
 
+    /// Allocates a request ID and remembers where its reply goes.
     fn enter(&mut self, answer: Answer) -> ReqId {
         let id = self.number();
         self.waiting.insert(id, answer);

@@ -1,20 +1,22 @@
-//! The runtime: the kernel actor that owns the engine, and a worker actor for each child that has something to run or probe
-//! beside its process.
+//! Runs trees: the dispatcher actor owns the engine and carries out its decisions, and workers manage the
+//! processes of each service.
 //!
-//! * [`kernel`]: takes what has happened, asks the engine, carries out what it decides; never waits for a child.
-//! * [`worker`]: one generation of one child: hooks, process, readiness, stop ladder, end.
-//! * [`readiness`]: the conditions themselves.
-//! * [`health`]: what is asked of those that are ready, and whether one that does not answer hangs or starves.
-//! * [`publish`]: the view that `status` shows, read without asking anybody.
-//! * [`table`]: what the engine's keys mean. [`inbox`]: the kernel's mailbox. [`rows`]: how a row is printed.
-//! * [`running_plan`]: the plans of trees that run, kept small.
-//! * [`task`]: futures of this program as children. `branch`: children that it adds while the tree runs.
-//! * [`sockets`]: which of them stay open.
-//! * [`faults`]: harm on purpose, for `woodward chaos`.
-//! * [`groups`]: trees that a cluster places.
-//! * [`apply`]: another plan for a tree that runs. [`applied`]: what was read, for the next daemon.
-//! * [`own_unit`]: systemd, where it would start woodward again after a shutdown.
-//! * [`journal`]: what the next daemon must know. [`block`]: which generations are used up, should that be lost.
+//! | Module | Purpose |
+//! |---|---|
+//! | `dispatcher`, `inbox` | Feed inputs to the engine and carry out its effects. They never wait for a child. |
+//! | `worker` | Takes one generation of a child through its hooks, start, readiness and stop. |
+//! | `readiness` | Implements the probes. |
+//! | `health` | Schedules health checks, and tells an unhealthy service from a starved one. |
+//! | `publish`, `rows`, `compact_view` | Build the view that `status` reads without contacting the dispatcher. |
+//! | `table`, `running_plan` | Map the engine's keys to plans, and store those plans compactly. |
+//! | [`task`], `branch` | Run async tasks as children, and add children at run time. |
+//! | `sockets` | Decides which listening sockets stay open. |
+//! | [`faults`] | Injects faults for `woodward chaos`. |
+//! | [`groups`] | Starts and stops failover groups on behalf of the cluster. |
+//! | [`apply`], [`set`], [`values`] | Change the plan of a running tree. |
+//! | [`applied`], `state_log`, `generations` | Save what the next daemon needs to take over. |
+//! | `command` | Runs helper commands for woodward itself. |
+//! | `own_unit` | Keeps systemd from restarting woodward after a shutdown. |
 
 pub mod applied;
 pub mod apply;
@@ -33,7 +35,7 @@ mod kernel;
 pub(crate) mod own_unit;
 mod publish;
 pub(crate) mod readiness;
-/// Its name in version 0.1.
+/// The name of this module in version 0.1.
 #[doc(hidden)]
 pub use apply as reload;
 mod rows;
@@ -72,7 +74,7 @@ use running_plan::RunningPlan;
 use task::Tasks;
 use view::View;
 
-/// What the rest of the program sees of a running kernel. Cheap to clone.
+/// A handle through which the rest of the program talks to the dispatcher. It is cheap to clone.
 #[derive(Clone)]
 pub struct Handle {
     os: Os,
@@ -82,117 +84,119 @@ pub struct Handle {
     record: Record,
     plans: Arc<ArcSwap<Vec<Arc<RunningPlan>>>>,
     applied: Arc<ArcSwap<Applied>>,
-    /// One reload at a time.
+    /// Serializes applies.
     reloading: Arc<tokio::sync::Mutex<()>>,
-    /// Told of each of them.
+    /// Notified at the start of each apply.
     reloads: Arc<tokio::sync::Notify>,
     faults: Faults,
     groups: Groups,
-    /// By how much the wall clock was ahead of the machine's own when the view was written: milliseconds.
+    /// The wall clock minus the monotonic clock when the view was published, in milliseconds.
     ahead: Arc<std::sync::atomic::AtomicI64>,
 }
 
-/// The kernel is gone or rebuilding itself; try again.
+/// The error for a request that the dispatcher dropped, because it has exited or is recovering from a panic.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot handle the request: the daemon is stopping")]
 pub struct Closed;
 
-/// Why an instance of a template was not asked for.
+/// The reason why a request to start an instance of a template was not passed to the engine.
 #[derive(Debug, thiserror::Error)]
 pub enum InstanceError {
-    /// No kernel.
+    /// The dispatcher is not available.
     #[error(transparent)]
     Closed(#[from] Closed),
-    /// An argument is missing or unknown, or what is made of them is no valid worker.
+    /// An argument is missing or unknown, or the arguments do not produce a valid service.
     #[error("cannot start an instance of {path}: {why}")]
     Arguments {
-        /// The `simple_one_for_one` supervisor.
+        /// The path of the `simple_one_for_one` supervisor.
         path: String,
-        /// What is wrong with them.
+        /// What is wrong with the arguments.
         why: String,
     },
 }
 
-/// Their names in version 0.1.
+/// The names of these types in version 0.1.
 #[doc(hidden)]
 pub use {ServiceAction as Nudge, ServiceActionError as NudgeError};
 
-/// What is done to a running service without the engine.
+/// An action on a running service that does not involve the engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServiceAction {
-    /// This signal to its main process.
+    /// Sends this signal to the service's main process.
     Signal(i32),
-    /// Its own reload.
+    /// Makes the service reload its configuration, as its `reload` key specifies.
     Reload,
 }
 
-/// Why a service was not asked.
+/// The reason why a [`ServiceAction`] failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ServiceActionError {
-    /// No kernel.
+    /// The dispatcher is not available.
     #[error(transparent)]
     Closed(#[from] Closed),
-    /// A supervisor, or nothing.
+    /// The path names a supervisor or does not exist.
     #[error("cannot signal or reload {0}: it is not a service")]
     NoWorker(String),
-    /// The tree file says nothing of a reload.
+    /// The service has no `reload` key in its tree file.
     #[error("cannot reload {0}: it has no `reload`")]
     NoReload(String),
-    /// No main process.
+    /// The service has no main process.
     #[error("cannot {verb} {path}: it is not running")]
     NotRunning {
-        /// `signal` or `reload`.
+        /// The action: `signal` or `reload`.
         verb: &'static str,
-        /// Path of the child.
+        /// The path of the service.
         path: String,
     },
-    /// Its reload command.
+    /// The reload command failed, or the service is not ready yet.
     #[error("cannot reload {path}: {why}")]
     Failed {
-        /// Path of the child.
+        /// The path of the service.
         path: String,
-        /// How the command ended.
+        /// The reason for the failure.
         why: String,
     },
 }
 
-/// Its name in version 0.1.
+/// The name of this type in version 0.1.
 #[doc(hidden)]
 pub use KernelConfig as Surroundings;
 
-/// What a kernel needs besides the trees.
+/// Everything that the dispatcher needs besides the plans.
 pub struct KernelConfig {
-    /// The keeper's client.
+    /// The client of the keeper.
     pub os: Os,
-    /// The sd_notify server; without it a service that shall notify is never ready.
+    /// The sd_notify server. Without it, a service with `ready.notify` never becomes ready.
     pub notify: Option<NotifyServer>,
-    /// Where facts and lines go.
+    /// The store for events and service output.
     pub record: Record,
-    /// Directory of the run state; `None`: nothing outlives this process.
+    /// The directory of the run state, or `None` to save nothing for a later daemon.
     pub run: Option<PathBuf>,
-    /// What runs and stands in no plan is killed when it has not stopped after this time.
+    /// How long a service that is found running but is in no plan may take to stop before it is killed.
     pub evict_within: Duration,
-    /// Harm on purpose.
+    /// The fault injector for `woodward chaos`.
     pub faults: Faults,
-    /// What was read for these plans.
+    /// The saved copy of the files from which the plans were read.
     pub applied: Applied,
-    /// What is shared with a cluster.
+    /// The failover state that is shared with the cluster task.
     pub groups: Groups,
-    /// What the tasks in these plans do; a program that runs tree files has none.
+    /// The task functions and checks of an embedding program. It is empty in the daemon.
     pub tasks: Tasks,
 }
 
-/// How it all ended: each tree with its end, in that order.
+/// The ID of each tree and how it terminated, in the order of termination.
 pub type Ends = Vec<(String, TreeEnd)>;
 
-/// Starts a kernel that runs these plans. The second value resolves when all trees have ended and nothing of them
-/// runs; it fails when the kernel itself does. Must be called inside a tokio runtime.
+/// Starts a dispatcher that runs these plans. It must be called inside a tokio runtime.
+///
+/// The receiver resolves when all trees have terminated and none of their processes is left. It fails if the
+/// dispatcher fails.
 pub async fn start(kernel_config: KernelConfig, plans: Vec<Plan>) -> (Handle, oneshot::Receiver<Ends>) {
     kernel::start(kernel_config, plans).await
 }
 
 impl Handle {
-    /// The published view; never waits.
+    /// Returns the latest published view, without waiting.
     pub fn view(&self) -> Arc<View> {
         let view = self.view.load().view();
         match self.clock_set() {
@@ -222,26 +226,29 @@ impl Handle {
         json_array(|| kept.rows(), top, dropped)
     }
 
-    /// By how much the rows were written by another clock, as somebody has set it: the kernel tells them anew.
+    /// Returns by how many milliseconds the wall clock has been changed since the view was published, if it
+    /// has. The dispatcher's next turn corrects the timestamps.
     fn clock_set(&self) -> Option<i64> {
         let by = clock::ahead() - self.ahead.load(std::sync::atomic::Ordering::Relaxed);
         (by.unsigned_abs() >= publish::MIN_CLOCK_JUMP).then_some(by)
     }
 
-    /// How many services are as planned, how many there are, and whether nothing is on its way up or down.
+    /// Returns how many services are up, how many are supposed to run, and whether nothing is starting or
+    /// stopping.
     pub(crate) fn count(&self) -> (usize, usize, bool) {
         self.view.load().count()
     }
 
-    /// Asks the engine and waits for its one answer. The view of the reply is published before this returns.
+    /// Sends a request to the engine and waits for the reply. When this returns, the view already reflects
+    /// the reply.
     pub async fn request(&self, path: &str, verb: Verb, who: Who) -> Result<Reply, Closed> {
         let (answer, answered) = oneshot::channel();
         self.inbox.post(Input::Request { path: path.into(), verb, who, answer });
         answered.await.map_err(|_| Closed)
     }
 
-    /// Makes an instance of the template of the `simple_one_for_one` supervisor `path` with these `${arg.…}` (name,
-    /// value) and waits for the engine's one answer.
+    /// Starts an instance of the template of the `simple_one_for_one` supervisor at `path`, and waits for the
+    /// engine's reply. `args` holds the name and value of each `${arg.NAME}`.
     pub async fn start_instance(
         &self,
         path: &str,
@@ -251,7 +258,7 @@ impl Handle {
         self.start_named_instance(path, args, who).await.map(|(reply, _)| reply)
     }
 
-    /// The same, with the path of what was started.
+    /// Like [`Handle::start_instance`], but also returns the path of the new instance.
     pub(crate) async fn start_named_instance(
         &self,
         path: &str,
@@ -263,14 +270,15 @@ impl Handle {
         answered.await.map_err(|_| Closed)?
     }
 
-    /// Adds a child with all below it and starts it (`start_child/2`).
+    /// Adds a child and its descendants below the supervisor `above` and starts it, like OTP's
+    /// `start_child/2`.
     pub(crate) async fn start_child(&self, above: &str, branch: Branch, who: Who) -> Result<Reply, Closed> {
         let (answer, answered) = oneshot::channel();
         self.inbox.post(Input::Child { above: above.into(), branch: Box::new(branch), who, answer });
         answered.await.map_err(|_| Closed)
     }
 
-    /// Resolves when something is published that this view does not have.
+    /// Waits until the published view has a version other than `version`.
     pub(crate) async fn changed(&self, version: u64) {
         loop {
             let next = self.published.next();
@@ -281,97 +289,103 @@ impl Handle {
         }
     }
 
-    /// Resolves when the view has all that was told so far: facts go out at once, the view they make a little later.
+    /// Waits until the view reflects all events recorded so far. Events are sent at once, but the view can
+    /// lag by a few milliseconds.
     pub(crate) async fn caught_up(&self) {
         let next = self.published.next();
         if self.published.is_behind() {
-            // A kernel that has ended publishes nothing any more.
+            // The timeout is needed because a dispatcher that has exited publishes nothing.
             let _ = tokio::time::timeout(Duration::from_secs(1), next).await;
         }
     }
 
-    /// Resolves after the next apply, dry or not: of large trees that needs much memory.
+    /// Waits until the next apply or dry run has been read and handed to the engine, which takes a lot of
+    /// memory for large trees.
     pub(crate) async fn reloaded(&self) {
         self.reloads.notified().await;
         drop(self.reloading.lock().await);
     }
 
-    /// Sends a signal to a service, or has it reload; a reload command has ended when this returns.
+    /// Signals or reloads a service. If the reload is a command, this waits for the command to exit.
     pub async fn act(&self, path: &str, action: ServiceAction, who: Who) -> Result<(), ServiceActionError> {
         let (answer, answered) = oneshot::channel();
         self.inbox.post(Input::ServiceAction { path: path.into(), action, who, answer });
         answered.await.map_err(|_| Closed)?
     }
 
-    /// Its name in version 0.1.
+    /// The name of [`Handle::act`] in version 0.1.
     #[doc(hidden)]
     pub async fn nudge(&self, path: &str, action: ServiceAction, who: Who) -> Result<(), ServiceActionError> {
         self.act(path, action, who).await
     }
 
-    /// Passes a signal that an init was sent on to a service; false: it does not run, or the signal is one that services
-    /// have to handle and would only kill it. If the service ends by it, everything else is stopped.
+    /// Forwards a signal that woodward received as an init process. If the service exits because of it,
+    /// everything else is stopped.
+    ///
+    /// Returns `false` if the service is not running, or if the signal is SIGHUP or SIGQUIT and the service
+    /// has no handler for it.
     pub async fn pass_on(&self, path: &str, signal: i32) -> bool {
         let (answer, answered) = oneshot::channel();
         self.inbox.post(Input::PassOn { path: path.into(), signal, answer });
         matches!(answered.await, Ok(Ok(())))
     }
 
-    /// Memory that a generation takes now, if that can be told; `pid` is its main process.
+    /// Returns the current memory use of a generation, if it can be measured. `pid` is its main process.
     pub fn memory(&self, path: &str, generation: u64, pid: i32) -> Option<Memory> {
         self.os.memory(path, generation, pid)
     }
 
-    /// What a generation uses now; `pid` is its main process.
+    /// Returns the current resource usage of a generation. `pid` is its main process.
     #[cfg(feature = "full")]
     pub fn usage(&self, path: &str, generation: u64, pid: i32) -> crate::os::usage::Usage {
         self.os.usage(path, generation, pid)
     }
 
-    /// The engine's clock, for times in a [`Verb`].
+    /// Returns the time on the engine's clock, for use in a [`Verb`].
     pub fn now(&self) -> Time {
         clock::now()
     }
 
-    /// Ordered stop of everything, then the daemon ends.
+    /// Stops all trees in order, after which the daemon exits.
     pub fn shut_down(&self, who: Who) {
         self.inbox.post(Input::ShutDown { who });
     }
 
-    /// As if somebody had sent the keeper SIGTERM; `who` asked for it, if it is to begin here.
+    /// Sends SIGTERM to the keeper, which shuts woodward down. If `who` is given, the trees begin to stop at
+    /// once in that user's name.
     pub fn end(&self, who: Option<Who>) {
         who.into_iter().for_each(|who| self.shut_down(who));
         let keeper = nix::unistd::Pid::from_raw(self.os.keeper());
-        // A keeper that is gone takes its daemon along.
+        // If the keeper is already gone, this daemon exits anyway.
         let _ = nix::sys::signal::kill(keeper, nix::sys::signal::Signal::SIGTERM);
     }
 
-    /// No more patience: everything that runs is killed, and whatever is asked to stop from now on.
+    /// Kills everything that is running. From now on, every stop is an immediate kill.
     pub fn kill_all(&self) {
         self.inbox.post(Input::KillAll);
     }
 
-    /// Harm on purpose.
+    /// Returns the fault injector.
     pub fn faults(&self) -> &Faults {
         &self.faults
     }
 
-    /// Facts and lines.
+    /// Returns the store of events and service output.
     pub fn record(&self) -> &Record {
         &self.record
     }
 
-    /// The plans that run, put together anew for each call.
+    /// Returns the running plans. Each call rebuilds them from their compact form.
     pub fn plans(&self) -> Vec<Arc<Plan>> {
         self.plans.load().iter().map(|plan| Arc::new(plan.whole())).collect()
     }
 
-    /// The plans that run, without their workers and what is below their roots.
+    /// Returns the running plans without their workers and without the children of their roots.
     pub(crate) fn heads(&self) -> Vec<Arc<Plan>> {
         self.plans.load().iter().map(|plan| plan.head()).collect()
     }
 
-    /// The plan of the tree that `path` is in.
+    /// Returns the plan of the tree that contains `path`.
     #[cfg(feature = "full")]
     pub(crate) fn plan_of(&self, path: &str) -> Option<Arc<Plan>> {
         let plans = self.plans.load();
@@ -379,7 +393,7 @@ impl Handle {
         Some(Arc::new(plan.whole()))
     }
 
-    /// The paths of all planned workers.
+    /// Returns the paths of all planned workers.
     #[cfg(feature = "full")]
     pub(crate) fn planned_paths(&self) -> Vec<Arc<str>> {
         let plans = self.plans.load();

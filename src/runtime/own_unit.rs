@@ -1,8 +1,8 @@
-//! The unit of systemd that woodward runs as, if it does.
+//! Detects and stops the systemd unit that woodward itself runs as.
 //!
-//! With `Restart=` systemd starts woodward again after every end that it was not asked for itself, so a shutdown has the unit
-//! stopped. The daemon does that last, when everything has ended in order: what else a unit says (`KillMode=`,
-//! `TimeoutStopSec=`) then concerns nobody any more.
+//! With `Restart=`, systemd restarts woodward after any exit that systemd did not request, so a shutdown must
+//! stop the unit. The daemon does that last, after all services have stopped in order. The unit's `KillMode=`
+//! and `TimeoutStopSec=` then have nothing left to act on.
 
 use std::fmt::{Display, Formatter};
 use std::sync::{Arc, OnceLock};
@@ -14,30 +14,32 @@ use super::command;
 use crate::os::{ExitStatus, Os};
 use crate::report::say;
 
-/// For systemd to answer: one that hangs starts nothing either, and holds up no shutdown for ever. On a busy machine an answer
-/// takes seconds, and a woodward that did not wait for it would be started again.
+/// The timeout of a `systemctl` call. A hung systemd must not block a shutdown, and would not restart
+/// woodward anyway. The timeout is long because a busy systemd takes seconds to respond, and would restart a
+/// woodward that gave up early.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
-/// What its commands are called; no child can be called so.
+/// The path of the `systemctl` processes in the keeper. No child can have a path that starts with `+`.
 const NAME: &str = "+own-unit";
-/// What [`State`] is made of.
+/// The `systemctl show` option that selects the properties in [`UnitState`].
 const PROPERTIES: &str = "--property=MainPID,ActiveState,SubState,Restart,Job,NRestarts";
 
-/// A service of systemd.
+/// A systemd service unit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Unit {
     name: String,
-    /// Its manager is that of a user.
+    /// Whether the unit belongs to a user's service manager.
     of_user: bool,
 }
 
 impl Unit {
-    /// The innermost one that a process is in, by its control group. Whether it is the main process there, [`State`] says.
+    /// Returns the innermost service unit that contains a process, according to its cgroup. The process need
+    /// not be the unit's main process.
     pub fn around(pid: i32) -> Option<Unit> {
         Unit::in_groups(&std::fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?)
     }
 
     fn in_groups(groups: &str) -> Option<Unit> {
-        // Without version 2 systemd has a hierarchy for itself.
+        // On cgroup v1, systemd uses its own named hierarchy.
         let systemds = |line: &'_ str| {
             let group = line.strip_prefix("0::");
             group.or_else(|| Some(line.split_once(":name=systemd:")?.1)).map(str::to_owned)
@@ -45,25 +47,25 @@ impl Unit {
         groups.lines().filter_map(systemds).find_map(|group| {
             let mut services = group.split('/').filter(|name| name.ends_with(".service"));
             let name = services.next_back()?;
-            // Names that the kernel could take for a file of its own have this in front.
+            // systemd prefixes `_` to names that could collide with a cgroup control file.
             let name = name.strip_prefix('_').unwrap_or(name).to_owned();
             Some(Unit { name, of_user: services.any(|above| above.starts_with("user@")) })
         })
     }
 
-    /// A command for its manager, as a person types it.
+    /// Returns a `systemctl` command for this unit, as an operator would type it.
     pub fn command(&self, verb: &str) -> String {
         format!("systemctl {}{verb} {}", if self.of_user { "--user " } else { "" }, self.name)
     }
 
-    /// The same, for a program.
+    /// Returns the argument list that runs `systemctl` on this unit without prompting.
     pub fn words(&self, words: &[&str]) -> Vec<String> {
         let whose = if self.of_user { "--user" } else { "--system" };
         let all = [&["systemctl", whose, "--no-ask-password"], words, &["--", &self.name]].concat();
         all.into_iter().map(str::to_owned).collect()
     }
 
-    /// What is answered with a [`State`].
+    /// Returns the command whose output [`UnitState::parse`] reads.
     pub fn question(&self) -> Vec<String> {
         self.words(&["show", PROPERTIES])
     }
@@ -75,7 +77,7 @@ impl Display for Unit {
     }
 }
 
-/// What systemd says of a unit.
+/// The state of a unit, as reported by `systemctl show`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct State {
     main: i32,
@@ -83,7 +85,7 @@ pub(crate) struct State {
     sub: String,
     restart: String,
     has_job: bool,
-    /// How often systemd has started it again by itself.
+    /// The number of automatic restarts by systemd.
     pub restarts: u64,
 }
 
@@ -104,22 +106,23 @@ impl State {
         state
     }
 
-    /// Whether systemd could start it again if this, its main process, ended now.
+    /// Returns whether `main` is the unit's main process, and systemd might restart the unit if it exited
+    /// now.
     pub fn could_restart(&self, main: i32) -> bool {
         self.main == main && !["", "no"].contains(&&*self.restart) && !self.is_told()
     }
 
-    /// Whether it does so when all has ended well, too.
+    /// Returns whether systemd also restarts the unit after a successful exit.
     fn always_restarts(&self) -> bool {
         ["always", "on-success"].contains(&&*self.restart)
     }
 
-    /// systemd was told what is to become of it: to stop it, and perhaps to start it then.
+    /// Returns whether systemd is already stopping or restarting the unit on request.
     fn is_told(&self) -> bool {
         self.active == "deactivating" && self.has_job
     }
 
-    /// It is on its way down.
+    /// Returns whether the unit is stopping.
     pub fn is_stopping(&self) -> bool {
         self.active == "deactivating"
     }
@@ -128,18 +131,19 @@ impl State {
         ["inactive", "failed"].contains(&&*self.active)
     }
 
-    /// systemd has started it again since there were so many `restarts`, or is about to.
+    /// Returns whether systemd is about to restart the unit, or has done so since its restart count was
+    /// `restarts`.
     pub fn is_restarted(&self, restarts: u64) -> bool {
         self.sub == "auto-restart" || self.restarts > restarts
     }
 }
 
-/// The daemon's own unit, which goes down with it if a person wants woodward to end.
+/// The daemon's own unit, which is stopped when an operator shuts woodward down.
 #[derive(Clone, Debug)]
 pub struct OwnUnit {
     os: Os,
     to_stop: Arc<OnceLock<Unit>>,
-    /// One question at a time: their processes have one name.
+    /// Serializes the `systemctl` calls, because their processes share one path.
     turn: Arc<Mutex<()>>,
 }
 
@@ -148,11 +152,11 @@ impl OwnUnit {
         OwnUnit { os, to_stop: Arc::default(), turn: Arc::default() }
     }
 
-    /// A person wants woodward to end. `Err`: systemd would start it again, and this daemon may not have it stopped; which
-    /// unit, and why.
+    /// Arranges for the unit to be stopped at the end of a requested shutdown. Fails with the unit and a
+    /// reason if systemd would restart woodward and this daemon is not permitted to stop the unit.
     pub(crate) async fn goes_down(&self) -> Result<(), (Unit, String)> {
         let Some(unit) = Unit::around(self.os.keeper()) else { return Ok(()) };
-        // Where no systemd answers, none starts anything.
+        // If systemd does not respond, it will not restart anything either.
         let Ok(state) = self.ask(&unit.question()).await.map(|answer| State::parse(&answer)) else {
             return Ok(());
         };
@@ -160,9 +164,10 @@ impl OwnUnit {
             return Ok(());
         }
         if !unit.of_user && !nix::unistd::geteuid().is_root() {
-            // Takes the same right as a stop, and changes nothing.
+            // `reset-failed` needs the same permission as `stop` and is harmless, so it tests that
+            // permission.
             let asked = self.ask(&unit.words(&["reset-failed"])).await;
-            // systemctl ends its complaint with the reason.
+            // The reason is the last part of systemctl's error message.
             let reason =
                 |why: String| why.rsplit(": ").next().unwrap_or_default().trim_end_matches('.').to_owned();
             match asked {
@@ -175,11 +180,12 @@ impl OwnUnit {
         Ok(())
     }
 
-    /// Everything has ended, and this daemon is about to.
+    /// Stops the unit if [`OwnUnit::prepare_shutdown`] arranged for that. Call it just before the daemon
+    /// exits.
     pub(crate) async fn stop(&self) {
         let Some(unit) = self.to_stop.get() else { return };
         let state = self.ask(&unit.question()).await.map(|answer| State::parse(&answer));
-        // What a person has told systemd meanwhile holds.
+        // Do not override a stop or restart that an operator has requested from systemd in the meantime.
         if state.is_ok_and(|state| state.is_told()) {
             return;
         }
@@ -191,7 +197,7 @@ impl OwnUnit {
     async fn ask(&self, command: &[String]) -> Result<String, String> {
         let _turn = self.turn.lock().await;
         match command::run(&self.os, NAME, command, b"", TIMEOUT).await? {
-            // systemd is at it already, and has sent its signal to all of the unit.
+            // SIGTERM means that systemd is already stopping the unit and has signalled all its processes.
             ended if [ExitStatus::Code(0), ExitStatus::Signal(libc::SIGTERM)].contains(&ended.status) => {
                 Ok(ended.output)
             }
@@ -233,7 +239,8 @@ mod tests {
         check("MainPID=7\nActiveState=activating\nRestart=on-failure\nJob=12", true);
         check("MainPID=8\nActiveState=active\nRestart=always", false);
         check("MainPID=7\nActiveState=active\nRestart=no", false);
-        // `systemctl stop` runs `ExecStop=woodward shutdown`; a keeper that was killed has nobody who stops its unit.
+        // `systemctl stop` runs `ExecStop=woodward shutdown` with a job. After the keeper is killed, the unit
+        // deactivates without one.
         check("MainPID=7\nActiveState=deactivating\nRestart=always\nJob=12", false);
         check("MainPID=7\nActiveState=deactivating\nRestart=always", true);
     }

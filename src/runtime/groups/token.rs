@@ -1,15 +1,15 @@
-//! The fencing token in a file: for guards that are asked later than a service was started.
+//! Stores a group's fencing token in a file, for guards that need to read it after a service has started.
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The file of a group below the run state.
+/// Returns the path of a group's token file in the run state.
 pub fn place(run: &Path, group: &str) -> PathBuf {
     run.join("token").join(group)
 }
 
-/// Writes it: whoever reads finds the old number or the new one, each with a newline.
+/// Writes the token and a newline atomically, so that a reader sees either the old or the new number.
 pub fn write(file: &Path, epoch: u64) -> io::Result<()> {
     let directory = file.parent().unwrap_or(Path::new("/"));
     fs::create_dir_all(directory)?;

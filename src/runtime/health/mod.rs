@@ -1,17 +1,19 @@
-//! Health: what is asked of services that are ready, and whether one that does not answer hangs or starves.
+//! Health checks of ready services.
 //!
-//! * [`watch`]: the watch over one generation, a pure state machine: misses, grace, suspension.
-//! * [`schedule`]: one ordered set of moments for all of them, and the spread of their phases.
-//! * [`starved`]: readings of pressure in, verdict out.
+//! * [`watch`] is the pure state machine for one generation. It tracks failed checks, the grace period and
+//!   suspension.
+//! * [`schedule`] holds the due times of all checks and spreads them over their intervals.
+//! * [`starved`] decides from pressure readings whether a service is starved rather than hung.
 //!
-//! The kernel keeps the [`HealthMonitor`] and looks after it at the end of each turn: its next moment is one more input of the
-//! kernel's one alarm, so a thousand services cost no task, no timer and no wake-up but those of their checks. A check
-//! that is open is a task for as long as it lasts. The verdict is one event to the engine, which decides.
+//! The dispatcher owns the [`HealthMonitor`] and runs it at the end of each turn. The next due time feeds the
+//! dispatcher's single timer, so a service needs no task or timer of its own. Only a check in progress is a
+//! task. An unhealthy service is reported to the engine, which decides what to do.
 //!
-//! **Who relies on whom** is the engine's answer (`relies_on`): of its siblings and those of the supervisors above it,
-//! by dependencies those it is `after`, transitively; by list, under `rest_for_one` and `one_for_all`, those started
-//! before it. As long as anything at or below one of these is not up (down, starting, stopping, backing off, parked,
-//! stopped by a person), the service is not asked, and its watchdog is not counted.
+//! A service's checks and watchdog are suspended while anything that it relies on is not up, for whatever
+//! reason. The engine's `relies_on` chooses among the siblings of the service and of its supervisors:
+//!
+//! * In dependency order, a child relies on the siblings that it is `after`, transitively.
+//! * In list order with `rest_for_one` or `one_for_all`, it relies on the siblings that start before it.
 
 mod schedule;
 mod starved;
@@ -37,26 +39,26 @@ use crate::secrets::hide;
 use schedule::Schedule;
 use watch::{Moment, Todo, Watch};
 
-/// A moment that is heard of later than this was missed by woodward, not by the service: ten times the longest that a
-/// task waits on a processor shared by a hundred.
+/// If a deadline is handled later than this, the delay is blamed on woodward and not on the service. It is
+/// ten times the longest wait for a CPU that a hundred tasks share.
 pub(crate) const LATE_AFTER: Duration = Duration::from_secs(1);
 
-/// Why one hangs that says so itself.
+/// The reason that is recorded when a service declares itself unhealthy.
 pub(super) const TRIGGERED: &str = "it sent WATCHDOG=trigger";
 
-/// What a service says of its own liveness.
+/// A watchdog message from a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Life {
     /// `WATCHDOG=1`.
     Alive,
     /// `WATCHDOG=trigger`.
     Trigger,
-    /// `WATCHDOG_USEC=`; `None`: it is no longer going to say that.
+    /// `WATCHDOG_USEC=` sets a new interval. `None` turns the watchdog off.
     Every(Option<Duration>),
 }
 
-/// The check of a generation: the tree's, and of a watchdog what the service has said of it since. A check of another kind
-/// is the tree's alone.
+/// Returns the health check in effect for a generation. A watchdog interval that the service has `announced`
+/// overrides a planned watchdog, but not any other kind of check.
 fn check(planned: Option<&Health>, announced: Option<Option<Duration>>) -> Option<Health> {
     let watchdog = planned.is_none_or(|health| matches!(health.check, Check::Watchdog(_)));
     let Some(announced) = announced.filter(|_| watchdog) else { return planned.cloned() };
@@ -65,29 +67,30 @@ fn check(planned: Option<&Health>, announced: Option<Option<Duration>>) -> Optio
     Some(Health { check, every: Duration::ZERO, timeout: Duration::ZERO, misses: 1, start_after })
 }
 
-/// What all watches share.
+/// The health check state that is shared by all services.
 #[derive(Default)]
 pub(super) struct HealthMonitor {
     schedule: Schedule,
-    /// Paths that are not up.
+    /// The paths that are not up.
     down: HashSet<PathId>,
-    /// Paths that miss answers.
+    /// The paths whose checks are currently failing.
     doubtful: HashSet<PathId>,
+    /// The number of watches started so far, which determines the phase of the next one.
     begun: u32,
 }
 
-/// One generation that is watched.
+/// The health check state of one generation.
 pub(super) struct Watched {
     watch: Watch,
     path: PathId,
-    /// Where its `health` stands; another plan may have another one.
+    /// The plan that `health` came from. It is compared with the plan of a later apply.
     plan: WorkerRef,
     health: Health,
     secrets: Vec<String>,
     asking: Option<AbortHandle>,
-    /// At the file that it writes, if that is what shows its health.
+    /// The last observation of the file, for a check of a file's age.
     last_look: LastLook,
-    /// What it waited for when it was suspended.
+    /// The dependency because of which the checks were suspended.
     waited_for: String,
     pub(super) record_of_health: HealthRecord,
 }
@@ -100,22 +103,22 @@ impl Drop for Watched {
     }
 }
 
-/// What comes of a look at one that is watched.
+/// A result of a health check step that the dispatcher must act on.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// A fact: its kind and its text.
+    /// An event to record, with its kind and text.
     Fact(&'static str, String),
-    /// It hangs, because of this.
+    /// The service is unhealthy, for this reason.
     Sick(String),
 }
 
 impl HealthMonitor {
-    /// When something is due.
+    /// Returns when the next check or deadline is due.
     pub(super) fn next(&self) -> Option<Time> {
         self.schedule.first()
     }
 
-    /// A path is up, or not.
+    /// Records whether a path is up.
     pub(super) fn note(&mut self, path: PathId, up: bool) {
         if up {
             self.down.remove(&path)
@@ -124,8 +127,8 @@ impl HealthMonitor {
         };
     }
 
-    /// Begins to watch a generation that is ready, as its plan says now. `announced`: what it has said of its watchdog;
-    /// `secrets`: what is not to be told of its check.
+    /// Starts monitoring a ready generation. Returns `None` if it has no health check. `announced` is the
+    /// watchdog interval that the service has set, and `secrets` are masked in failure messages.
     pub(super) fn begin(
         &mut self,
         generation: Gen,
@@ -151,19 +154,20 @@ impl HealthMonitor {
         }))
     }
 
-    /// It is not watched any more.
+    /// Stops monitoring a generation.
     pub(super) fn end(&mut self, generation: Gen, watched: &Watched) {
         self.schedule.set(generation, Some(watched.watch.next()), None);
         self.doubtful.remove(&watched.path);
     }
 
-    /// A generation whose moment has come, and whether that is heard of too late.
+    /// Removes a generation that is due from the schedule. Returns it, and whether woodward is late in
+    /// handling it.
     pub(super) fn due(&mut self, now: Time) -> Option<(Gen, bool)> {
         let (at, generation) = self.schedule.due(now)?;
         Some((generation, now.since(at) > LATE_AFTER))
     }
 
-    /// Its moment has come and was taken from the schedule.
+    /// Handles a generation that [`HealthMonitor::pop_due`] has returned.
     pub(super) fn look(
         &mut self,
         engine: &Engine,
@@ -178,14 +182,15 @@ impl HealthMonitor {
         self.change(engine, worker, watched, None, late, |watch, moment| watch.due(moment))
     }
 
-    /// It has no process just now. What it missed at its end is no reason any more to wait with a verdict on others.
+    /// Skips the check of a service that has no process at the moment. Its earlier failures no longer delay
+    /// the verdict on its dependents.
     fn skip(&mut self, generation: Gen, watched: &mut Watched) {
         watched.watch.skip(clock::now());
         self.schedule.set(generation, None, Some(watched.watch.next()));
         self.doubtful.remove(&watched.path);
     }
 
-    /// A question was answered.
+    /// Handles the result of check number `n`.
     pub(super) fn answered(
         &mut self,
         engine: &Engine,
@@ -206,7 +211,7 @@ impl HealthMonitor {
         self.change(engine, worker, watched, at, false, |watch, moment| watch.answered(n, answer, moment))
     }
 
-    /// The service speaks for itself.
+    /// Handles a watchdog message from the service.
     pub(super) fn spoke(
         &mut self,
         engine: &Engine,
@@ -230,7 +235,8 @@ impl HealthMonitor {
         }
     }
 
-    /// One step of a watch, its moment in the schedule being `at`.
+    /// Runs one step of a watch, reschedules it and carries out the resulting actions. `at` is the watch's
+    /// current entry in the schedule.
     fn change(
         &mut self,
         engine: &Engine,
@@ -300,12 +306,12 @@ impl HealthMonitor {
 }
 
 impl Watched {
-    /// It is watched by what it says itself.
+    /// Returns whether the health check is a watchdog.
     pub(super) fn has_watchdog(&self) -> bool {
         matches!(self.health.check, Check::Watchdog(_))
     }
 
-    /// Whether it is watched as this plan says.
+    /// Returns whether `plan` has the health check that this watch was started with.
     pub(super) fn is_by(&self, plan: &WorkerRef) -> bool {
         self.plan.health == plan.health
     }
@@ -326,7 +332,7 @@ impl Watched {
     }
 }
 
-/// The first of `which` that stands at or below something `path` relies on.
+/// Returns the first path in `which` that is at or below something that `path` relies on.
 fn relied_on(engine: &Engine, path: PathId, which: &HashSet<PathId>) -> Option<PathId> {
     if which.is_empty() {
         return None;
@@ -348,7 +354,7 @@ fn relied_on(engine: &Engine, path: PathId, which: &HashSet<PathId>) -> Option<P
     found.first().copied()
 }
 
-/// Why a check failed, with what was asked: `tcp 127.0.0.1:3201: connection refused`.
+/// Prefixes the reason for a failed check with the probe, as in `tcp 127.0.0.1:3201: connection refused`.
 pub(crate) fn told(health: &Health, why: &str) -> String {
     let what = match &health.check {
         Check::Probe(probe) => fact::probe(probe),
@@ -359,7 +365,7 @@ pub(crate) fn told(health: &Health, why: &str) -> String {
     format!("{what}: {rest}")
 }
 
-/// Asks once; the answer comes to the kernel.
+/// Runs check number `n` in a task, which sends the result to the dispatcher.
 fn ask(worker: &Arc<WorkerState>, health: &Health, last_look: &LastLook, n: u32) -> AbortHandle {
     let (worker, check, last_look) = (worker.clone(), health.check.clone(), last_look.clone());
     let task = tokio::spawn(async move {

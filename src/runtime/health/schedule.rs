@@ -1,21 +1,21 @@
-//! When what is due: one ordered set of moments for all checks, and the spread of their phases.
+//! The due times of all health checks, and the phases that spread them over their intervals.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use woodward_engine::{Gen, Time};
 
-/// All moments to come; each generation has one at most.
+/// The upcoming due times, in order. Each generation has at most one.
 #[derive(Default)]
 pub(super) struct Schedule(BTreeSet<(Time, Gen)>);
 
 impl Schedule {
-    /// The next moment.
+    /// Returns the earliest due time.
     pub(super) fn first(&self) -> Option<Time> {
         self.0.first().map(|(at, _)| *at)
     }
 
-    /// Moves a generation from one moment to another.
+    /// Moves a generation's entry from one time to another. `None` stands for no entry.
     pub(super) fn set(&mut self, generation: Gen, from: Option<Time>, to: Option<Time>) {
         if from != to {
             from.map(|at| self.0.remove(&(at, generation)));
@@ -23,25 +23,25 @@ impl Schedule {
         }
     }
 
-    /// Takes one whose moment has come.
+    /// Removes and returns the earliest entry if it is due.
     pub(super) fn due(&mut self, now: Time) -> Option<(Time, Gen)> {
         if self.first()? > now { None } else { self.0.pop_first() }
     }
 }
 
-/// The place of one check in its interval. The n-th is a golden section further than the one before, so that however
-/// many there are, and however many have gone, the gaps stay even.
+/// The offset of a check within its interval. Each offset is the golden ratio further than the previous one,
+/// which keeps the gaps even for any number of checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Phase(u32);
 
 impl Phase {
-    /// Of the n-th check.
+    /// Returns the phase of the `n`th check.
     pub(super) fn nth(n: u32) -> Phase {
         Phase(n.wrapping_mul(0x9E37_79B9))
     }
 
-    /// The first moment not before `from` at which a check every `every` falls: the same moments of the clock
-    /// whenever the service became ready.
+    /// Returns the first time at or after `from` at which a check with the interval `every` is due. The times
+    /// depend only on the phase, not on when the service became ready.
     pub(super) fn next(self, from: Time, every: Duration) -> Time {
         let every = u64::try_from(every.as_millis()).unwrap_or(u64::MAX >> 1).max(1);
         let offset = (u128::from(every) * u128::from(self.0)) >> 32;

@@ -1,34 +1,36 @@
-//! Does it hang, or does it starve? Readings in, verdict out.
+//! Decides from pressure stall information (PSI) whether a service that fails its health check is starved of
+//! resources.
 //!
-//! A service whose processes want to run and cannot is not helped by a restart: its successor starves too, and
-//! starting costs more than running. So a service is called starved when, for most of the time since it last answered,
-//! something of it waited:
+//! A restart does not help a starved service: the new process starves too, and starting adds load. A service
+//! counts as starved if, since its last successful check, one of these readings reached its threshold:
 //!
-//! | reading | threshold | reason |
+//! | Reading | Threshold | Reason |
 //! |---|---|---|
-//! | group, cpu some | 60 % | it got less than half of the processor time it asked for; one that sleeps, is stopped or is deadlocked asks for none and shows 0 |
-//! | group, io some | 60 % | it mostly waited for a disk; a busy database in good health stays below |
-//! | group, memory some | 40 % | reclaim and refaults take nearly half of its time: it thrashes |
-//! | machine, cpu some | 90 % | somebody waits on every busy machine; only "nearly always" says anything about one service |
-//! | machine, io full, memory full | 60 %, 40 % | `full`: nobody at all got on with their work |
-//! | load per processor | 4 | each gets a quarter at most |
+//! | cgroup, cpu some | 60 % | It got less than half of the CPU time it wanted. A sleeping, stopped or deadlocked process wants none and shows 0. |
+//! | cgroup, io some | 60 % | It mostly waited for a disk. A busy but healthy database stays below this. |
+//! | cgroup, memory some | 40 % | Reclaim and refaults take nearly half of its time, so it is thrashing. |
+//! | host, cpu some | 90 % | Some process waits on every busy host, so only a very high value says anything about one service. |
+//! | host, io full and memory full | 60 %, 40 % | `full` means that no process at all made progress. |
+//! | load per CPU | 4 | Each runnable task gets at most a quarter of a CPU. |
 //!
-//! The kernel's `avg10` is an average with a decay of ten seconds: a stall that began t seconds ago shows only
-//! 1 - e^(-t/10) of itself. The threshold is scaled by that, t being the time since the last good answer, less the two
-//! seconds between two updates of the average, and at least these.
+//! Linux's `avg10` is a moving average with a time constant of ten seconds, so a stall that began t seconds
+//! ago shows only 1 - e^(-t/10) of its true value. The PSI thresholds are scaled by that factor. Here t is
+//! the time since the last successful check minus the two seconds between updates of the average, and at
+//! least two seconds.
 
 use std::time::Duration;
 
 use crate::os::pressure::{Pressure, Source};
 
-/// Decay of the kernel's average, in seconds.
+/// The time constant of Linux's `avg10`, in seconds.
 const DECAY: f64 = 10.0;
-/// Between two updates of the average, in seconds.
+/// The interval at which Linux updates the average, in seconds.
 const UPDATES: f64 = 2.0;
-/// Runnable tasks per processor beyond which anybody starves.
+/// The number of runnable tasks per CPU from which every service counts as starved.
 const LOAD: f64 = 4.0;
 
-/// Figures that say that a service starved in the time `since` it last answered; `None`: it did not.
+/// Returns a description of the pressure if the service is starved. `since` is the time since its last
+/// successful check.
 pub(super) fn starved(pressure: Pressure, since: Duration) -> Option<String> {
     match pressure {
         Pressure::Stall { source, cpu, io, memory } => {
@@ -74,7 +76,7 @@ mod tests {
     fn a_short_stall_shows_only_a_part_of_itself_in_the_average() {
         check(Source::Group, [30.0, 0.0, 0.0], 60, None);
         check(Source::Group, [30.0, 0.0, 0.0], 6, Some("30% of the last 10s it waited for CPU"));
-        // Before the average has been updated once, the time is taken for that long.
+        // A time shorter than one update interval is rounded up to one interval.
         check(Source::Group, [10.0, 0.0, 0.0], 0, None);
         check(Source::Group, [12.0, 0.0, 0.0], 0, Some("12% of the last 10s it waited for CPU"));
     }

@@ -1,24 +1,26 @@
-//! The watch over one generation: a state machine without clock and without system calls.
+//! The health state machine of one generation. It reads no clock and makes no system calls.
 //!
 //! ```text
-//!            due                  bad answer, time over
-//! Waiting ────────► Asking ────────────────────────────► miss ── misses in a row ──► verdict
-//!    ▲                │ good answer                                                    │
-//!    └────────────────┴────────────── once per episode: grace ◄── starved ─────────────┤
-//!                                                                                      └──► sick
+//!            due                  failure or timeout
+//! Waiting ────────► Checking ──────────────────────────► miss ── consecutive misses ──► verdict
+//!    ▲                │ success                                                           │
+//!    └────────────────┴──────────── grace period, once per episode ◄── starved ───────────┤
+//!                                                                                         └──► unhealthy
 //! ```
 //!
-//! A watchdog is never asked: each word of the service moves its deadline, and a deadline that comes is one miss of one.
+//! A watchdog is never probed. Each keep-alive moves its deadline, and a single missed deadline leads to a
+//! verdict.
 //!
-//! * **Episode**: from the first miss to the next good answer. In one episode there is one grace period, as long as the
-//!   misses that led to it; what still fails after it is sick, starved or not.
-//! * **Suspended**: something it relies on is down. Nothing is asked and no miss counts; one fact when that begins, one
-//!   when it is over. What it had missed before is forgiven.
-//! * **In doubt**: something it relies on misses answers too. Its verdict waits for that one's, else all that hang on
-//!   one service would be ended with it.
-//! * **Hearing**: when the time of an answer is over, what has already been said is heard first, for [`ANSWER_GRACE`]: it may
-//!   wait in a socket while the daemon did not run.
-//! * **Late**: woodward itself did not run when the time came. That was not the service's fault: the same grace.
+//! * An *episode* lasts from the first miss to the next success. It has at most one grace period, which
+//!   allows the same number of misses again. A service that still fails after that is unhealthy, even if it
+//!   is starved.
+//! * Checks are *suspended* while a dependency is down. Earlier misses are forgotten, and the suspension and
+//!   the resumption are each recorded once.
+//! * While a dependency is failing its own checks, the verdict is deferred. Otherwise one hung service would
+//!   get all its dependents restarted.
+//! * After a timeout, the watch waits another [`RESPONSE_GRACE`], because a response may have arrived while
+//!   the daemon was not running.
+//! * If woodward itself handles a deadline late, the service gets its grace period as if it were starved.
 
 use std::time::Duration;
 
@@ -30,20 +32,20 @@ use crate::os::pressure::Pressure;
 use crate::plan::{Check, Health};
 use crate::record::format::span;
 
-/// So long after its time an answer is still heard.
+/// How long after its timeout a response is still accepted.
 const ANSWER_GRACE: Duration = Duration::from_millis(100);
 
-/// The watch over one generation.
+/// The health state machine of one generation.
 pub(crate) struct Watch {
     every: Duration,
     timeout: Duration,
     misses: u32,
-    /// Of a watchdog: how often the service says that it is alive.
+    /// The keep-alive interval, if the check is a watchdog.
     watchdog: Option<Duration>,
     phase: Phase,
     state: State,
     asked: u32,
-    /// The time of an answer is over; whether woodward was late to see that.
+    /// `Some` during [`RESPONSE_GRACE`]. The value is whether woodward noticed the timeout late.
     hearing: Option<bool>,
     missed: u32,
     graced: bool,
@@ -51,52 +53,53 @@ pub(crate) struct Watch {
     good: Time,
 }
 
-/// What it does.
+/// What the watch is waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// Until the next question, or the deadline of a watchdog.
+    /// The time of the next check, or the deadline of a watchdog.
     Waiting(Time),
-    /// Question number n is open until then.
+    /// The result of check number `n`, which times out at `until`.
     Asking { n: u32, until: Time },
 }
 
-/// What is known when something is due.
+/// The circumstances in which a step of the watch runs.
 #[derive(Clone, Copy)]
 pub(crate) struct Moment<'a> {
     pub(crate) now: Time,
-    /// Something it relies on is down.
+    /// Whether a dependency is down.
     pub(crate) down: bool,
-    /// Something it relies on misses answers.
+    /// Whether a dependency is failing its health checks.
     pub(crate) doubt: bool,
-    /// The daemon did not run when this was due.
+    /// Whether the daemon is handling this deadline late.
     pub(crate) late: bool,
-    /// Reads the pressure on it.
+    /// Reads the current pressure on the service.
     pub(crate) pressure: &'a dyn Fn() -> Pressure,
 }
 
-/// What is to be done about it.
+/// An action or result that a step of the watch produces.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Todo {
-    /// Ask question n.
+    /// Start check number n.
     Ask(u32),
-    /// Nobody waits for an answer any more.
+    /// Cancel the running check.
     Abandon,
-    /// It is not watched for now.
+    /// The checks are now suspended.
     Suspended,
-    /// It is watched again.
+    /// The checks have resumed.
     Resumed,
-    /// It has answered well.
+    /// The check succeeded.
     Good,
-    /// It has missed an answer, for this reason.
+    /// The check failed, for this reason.
     Missed(String),
-    /// It starved, by these figures: it has one grace period.
+    /// The service gets its grace period. The text describes the pressure.
     Starved(String),
-    /// It hangs.
+    /// The service is unhealthy.
     Sick,
 }
 
 impl Watch {
-    /// Over one that has just become ready; the n-th watch of this daemon.
+    /// Creates the watch for a service that has just become ready. `n` numbers the watches of this daemon and
+    /// sets the phase.
     pub(crate) fn new(health: &Health, n: u32, now: Time) -> Watch {
         let phase = Phase::nth(n);
         let from = now + health.start_after;
@@ -118,19 +121,19 @@ impl Watch {
         }
     }
 
-    /// When it has to be looked at.
+    /// Returns when [`Watch::handle_due`] must be called next.
     pub(crate) fn next(&self) -> Time {
         match self.state {
             State::Waiting(at) | State::Asking { until: at, .. } => at,
         }
     }
 
-    /// It has missed answers and not yet given one.
+    /// Returns whether checks have failed since the last success, unless they are suspended.
     pub(crate) fn is_doubtful(&self) -> bool {
         (self.missed > 0 || self.graced) && !self.suspended
     }
 
-    /// Its moment has come.
+    /// Starts the next check or handles a timeout, when the time from [`Watch::next_due`] has come.
     pub(crate) fn due(&mut self, moment: &Moment<'_>) -> Vec<Todo> {
         if self.watchdog.is_none() && matches!(self.state, State::Waiting(_)) {
             return self.ask(moment);
@@ -158,8 +161,8 @@ impl Watch {
         }
     }
 
-    /// There is no process to be watched just now: a lazy service that waits for its first connection, which a check
-    /// would be.
+    /// Resets and reschedules the watch of a service that has no process. A check would start a lazy service
+    /// by connecting to it.
     pub(crate) fn skip(&mut self, now: Time) {
         (self.missed, self.graced, self.hearing, self.good) = (0, false, None, now);
         self.state = State::Waiting(self.watchdog.map_or_else(|| self.slot(now), |time| now + time));
@@ -178,7 +181,7 @@ impl Watch {
         todo
     }
 
-    /// Question n has been answered; one that nobody asks any more is not heard.
+    /// Handles the result of check number `n`. The result of a check that has timed out is ignored.
     pub(crate) fn answered(&mut self, n: u32, answer: Result<(), String>, moment: &Moment<'_>) -> Vec<Todo> {
         match self.state {
             State::Asking { n: open, .. } if open == n => match answer {
@@ -192,21 +195,22 @@ impl Watch {
         }
     }
 
-    /// Question n could not be asked: nothing is known, and it is asked again when it would be anyway.
+    /// Handles a check that woodward could not run. It counts as neither success nor failure, and the next
+    /// one runs on schedule.
     pub(crate) fn unasked(&mut self, n: u32, now: Time) {
         if matches!(self.state, State::Asking { n: open, .. } if open == n) {
             self.state = State::Waiting(self.slot(now));
         }
     }
 
-    /// `WATCHDOG=1`.
+    /// Handles `WATCHDOG=1`.
     pub(crate) fn alive(&mut self, moment: &Moment<'_>) -> Vec<Todo> {
         let Some(time) = self.watchdog else { return Vec::new() };
         self.state = State::Waiting(moment.now + time);
         self.is_good(moment)
     }
 
-    /// `WATCHDOG_USEC=`: from now on this often; it is a sign of life too.
+    /// Handles `WATCHDOG_USEC=`, which sets a new interval and also counts as a keep-alive.
     pub(crate) fn watchdog_every(&mut self, time: Duration, moment: &Moment<'_>) -> Vec<Todo> {
         if self.watchdog.is_some() {
             self.watchdog = Some(time);
@@ -234,7 +238,7 @@ impl Watch {
         }
         let mut todo = self.resume();
         if !todo.is_empty() {
-            // It relied on something that was down until a moment ago: its time begins now.
+            // A dependency was down until just now, so this miss does not count.
             return todo;
         }
         todo.push(Todo::Missed(why));
@@ -294,7 +298,8 @@ mod tests {
         Watch::new(&health(Check::Probe(Probe::Tcp("h:1".to_owned()))), 0, Time(0))
     }
 
-    /// What follows when its next moment comes and the answer, if it asks, is this one.
+    /// Advances the watch to its next due time and returns the resulting actions. If it starts a check, the
+    /// check fails if `bad` is set.
     fn round(watch: &mut Watch, bad: bool, set: impl Fn(&mut Moment<'_>)) -> String {
         let mut moment =
             Moment { now: watch.next(), down: false, doubt: false, late: false, pressure: &|| IDLE };

@@ -1,22 +1,25 @@
-//! The journal of the run state: what the engine and the kernel must know after the death of a daemon.
+//! The state log: an append-only file with the state that the next daemon needs after this one dies.
 //!
-//! `journal` in the run directory is a header and records, each a length, a sum and JSON, written by one `write` and
-//! never synced: what is written survives the death of the writer, and the machine's death ends what it is about. A
-//! record holds what has changed since the one before ([`records::Entry`]); reading is taking them in one after the
-//! other, up to the first that is torn. When a daemon begins, and whenever the file has grown, it is written anew as a
-//! single record.
+//! The file is named `journal` in the run directory. It consists of a header and records, each made of a
+//! length, a CRC-32 and JSON. A record ([`records::LogRecord`]) holds the changes since the previous one, and
+//! reading replays the records up to the first torn one. The file is compacted into a single record when a
+//! daemon starts and whenever it has grown too large.
 //!
-//! A journal counts only for the boot and the process id namespace it was written in; not for another life of the same
-//! container, whose first process is younger. One that another keeper's daemon wrote counts if something of it was found
-//! running.
+//! Each record is written with one `write` and never synced. That survives a crash of the daemon, and a crash
+//! of the host also ends the services that the log describes.
 //!
-//! ```text
-//! Off (no run directory)     Kept ──a write fails──► Lost (said once) ──written anew, a second later at the earliest──► Kept
-//!                             └──somebody removes it──► written anew
-//! ```
+//! A log is valid only for the boot and the PID namespace in which it was written, and not after a restart of
+//! the container. A log from another keeper is valid only if some of its processes were found running.
 //!
-//! Room is set aside for what comes next, so that a word of a person is kept on a full disk, too. It never stops a restart: when
-//! that room is used up the journal is lost, everything goes on, and a daemon that dies then leaves what was written last.
+//! The log is in one of three states:
+//!
+//! * *Disabled*: there is no run directory.
+//! * *Working*: records are appended. If the file is deleted, it is rewritten.
+//! * *Failed*: a write has failed, which is reported once. A rewrite is tried after [`RETRY_DELAY`].
+//!
+//! Disk space is reserved ahead, so that an operator's command can be logged even on a full disk. A failed
+//! log never blocks a restart. Supervision continues, and if the daemon then dies, the next one sees the last
+//! successful write.
 
 mod records;
 
@@ -37,43 +40,46 @@ use woodward_engine::Time;
 use crate::os::{clock, run_state};
 pub(super) use records::{Entry, Notified, SavedAnnotation, SavedEnd, SavedPath};
 
-/// Bytes that the buffer of a record keeps.
+/// The capacity that the write buffer keeps between records, in bytes.
 const ROOM: usize = 16 << 10;
-/// Bytes before a record: its length and its sum, little-endian.
+/// The size of a record's header: its length and its CRC-32, both little-endian.
 const HEAD: usize = 8;
-/// Written anew when it is so many times as long as it was then, but not below [`SMALL`].
+/// The log is compacted when it has grown by this factor since the last rewrite, but not below
+/// [`MIN_REWRITE_SIZE`].
 const GROWTH: u64 = 4;
-/// Bytes.
+/// A log of up to this many bytes is not compacted.
 const SMALL: u64 = 2 << 20;
-/// Bytes that are set aside behind the last record, at least half of them at any time.
+/// The bytes that are reserved after the last record. The reserve is renewed when half of it is used.
 const RESERVE: u64 = 64 << 10;
-/// How long after a failed write the next attempt is made.
+/// The delay between a failed write and the next attempt.
 pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// The file.
+/// The open state log.
 pub(super) struct Journal {
     path: Option<PathBuf>,
     file: Option<File>,
     keeper: Writer,
     length: u64,
+    /// The length beyond which the log is compacted.
     limit: u64,
-    /// Up to where there is room on the disk.
+    /// The offset up to which disk space is reserved.
     room: u64,
+    /// When the last write failed, or `None` if the log is working.
     lost: Option<Time>,
-    /// Somebody has removed something beside it, or it itself.
+    /// Set when a file in the run directory has been deleted, which may be the log.
     doubtful: Arc<AtomicBool>,
-    /// Who sets that.
+    /// The task that watches the run directory.
     watch: Option<AbortHandle>,
     buffer: Vec<u8>,
 }
 
-/// Whose journal it is.
+/// The header of a log. It identifies the boot, the PID namespace and the keeper that the log belongs to.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 struct Writer {
     boot: String,
-    /// Inode of the process id namespace.
+    /// The inode number of the PID namespace.
     namespace: u64,
-    /// The keeper, and when it was started.
+    /// The PID and start time of the keeper.
     keeper: (i32, u64),
 }
 
@@ -86,9 +92,11 @@ impl Writer {
         }
     }
 
-    /// What this one wrote is about processes that may be ours.
+    /// Returns whether a log with this header describes processes that the daemon `us` may own. `found`:
+    /// processes were found running.
     fn is_heard_by(&self, us: &Writer, found: bool) -> bool {
-        // A time of 0 is not known: `/proc` may be hidden.
+        // A keeper that is older than PID 1 ran before the container was restarted. A start time of 0 is
+        // unknown, because `/proc` may be hidden.
         let same_life = self.keeper.1 == 0 || self.keeper.1 >= clock::started(1);
         (&self.boot, self.namespace) == (&us.boot, us.namespace)
             && same_life
@@ -96,26 +104,28 @@ impl Writer {
     }
 }
 
-/// Everything a journal says.
+/// The state that results from replaying a log.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Remembered {
-    /// Greatest generation given out.
+    /// The highest generation number in use.
     pub(super) generation: u64,
-    /// Greatest number of an incident given out.
+    /// The highest incident number in use.
     pub(super) incident: u64,
-    /// Paths with something to remember.
+    /// The engine's saved state of each path.
     pub(super) paths: BTreeMap<String, SavedPath>,
-    /// What is said in their rows.
+    /// The status annotations of each path.
     pub(super) annotations: BTreeMap<String, SavedAnnotation>,
-    /// Trees that have ended, in that order.
+    /// The trees that have terminated, in the order of termination.
     pub(super) ends: Vec<(String, SavedEnd)>,
-    /// What services have said of themselves.
+    /// The state that each service has reported with sd_notify.
     pub(super) notified: BTreeMap<String, Notified>,
 }
 
 impl Journal {
-    /// The journal of this run directory and what it says; `None`: nothing outlives this process. `keeper`: the process
-    /// this daemon works for. `found`: something was found running. The file is not touched before it is written anew.
+    /// Reads the log in the run directory. With `None`, the log is disabled. `keeper` is the PID of this
+    /// daemon's keeper, and `found` is whether processes were found running.
+    ///
+    /// Nothing is written until the first [`StateLog::rewrite`].
     pub(super) fn open(directory: Option<&Path>, keeper: i32, found: bool) -> (Journal, Remembered) {
         let path = directory.map(|directory| directory.join("journal"));
         let writer = Writer::of(keeper);
@@ -137,12 +147,13 @@ impl Journal {
         (journal, remembered)
     }
 
-    /// Whether anything is kept at all.
+    /// Returns whether there is a run directory to write to.
     pub(super) fn is_on(&self) -> bool {
         self.path.is_some()
     }
 
-    /// Appends what has changed. An error is told once, by the first write that fails.
+    /// Appends a record. Only the first failing write returns an error; later records are dropped until a
+    /// rewrite succeeds.
     pub(super) fn write(&mut self, entry: &Entry) -> io::Result<()> {
         let Some(file) = &mut self.file else { return Ok(()) };
         self.buffer.clear();
@@ -156,7 +167,7 @@ impl Journal {
                 Ok(())
             }
             outcome => {
-                // Half a record would hide those after it.
+                // A partial record would hide all later ones.
                 let _ = file.set_len(self.length);
                 self.file = None;
                 self.lost = Some(clock::now());
@@ -165,18 +176,19 @@ impl Journal {
         }
     }
 
-    /// Sets room aside for the next records. Without it they are written as long as there is some.
+    /// Reserves disk space for the next records. If that fails, records are still written while there is free
+    /// space.
     fn make_room(&mut self) {
         let Some(file) = self.file.as_ref().filter(|_| self.length + RESERVE / 2 > self.room) else { return };
         let behind = FallocateFlags::FALLOC_FL_KEEP_SIZE;
         let is_free = |length: &u64| fallocate(file, behind, self.length as i64, *length as i64).is_ok();
-        // On a disk that is almost full there may be less.
+        // A nearly full disk may have room only for a smaller reserve.
         if let Some(length) = [RESERVE, RESERVE / 4, RESERVE / 16].into_iter().find(is_free) {
             self.room = self.length + length;
         }
     }
 
-    /// From now on `call` is called when somebody may have removed it.
+    /// Watches the run directory, and calls `call` whenever the log may have been deleted.
     pub(super) fn watch(&mut self, call: impl Fn() + Send + 'static) {
         let Some(directory) = self.path.as_ref().and_then(|path| path.parent()) else { return };
         let doubtful = self.doubtful.clone();
@@ -187,19 +199,19 @@ impl Journal {
         self.watch = Some(tokio::spawn(watch).abort_handle());
     }
 
-    /// Whether somebody has removed it.
+    /// Returns whether the log file has been deleted.
     pub(super) fn is_removed(&self) -> bool {
         self.doubtful.swap(false, Ordering::Relaxed)
             && self.file.is_some()
             && self.path.as_ref().is_some_and(|path| !path.exists())
     }
 
-    /// Whether what was written last is not all there is to say.
+    /// Returns whether a write has failed, so that the file is out of date.
     pub(super) fn is_lost(&self) -> bool {
         self.lost.is_some()
     }
 
-    /// Whether it is time to write everything anew: it has grown, or a write has failed.
+    /// Returns whether the log should be rewritten now, because it has grown too large or a write has failed.
     pub(super) fn wants_all(&self) -> bool {
         match self.lost {
             Some(since) => clock::now().since(since) >= RETRY_DELAY,
@@ -207,12 +219,14 @@ impl Journal {
         }
     }
 
-    /// Writes everything anew; true: it was lost before. An error is told once.
+    /// Replaces the log with a single record of the complete state. Returns `true` if this recovers from a
+    /// failure. Only the first of consecutive failures returns an error.
     pub(super) fn rewrite(&mut self, all: &Entry) -> io::Result<bool> {
         let Some(path) = &self.path else { return Ok(false) };
         let was_lost = self.lost.is_some();
         let created = create(path, &self.keeper, all).or_else(|error| {
-            // What was set aside for the old one may have room for both. With the same length a file gives that back.
+            // The old file's reserve may be enough for the new file. Truncating a file to its own length
+            // releases the reserve.
             let old = File::options().write(true).open(path);
             let given_back = old.and_then(|old| old.set_len(old.metadata()?.len()));
             self.room = 0;
@@ -226,7 +240,7 @@ impl Journal {
                 self.make_room();
                 Ok(was_lost)
             }
-            // All is in the old one, and it goes on.
+            // The old file is still complete, so it stays in use.
             Err(_) if self.file.is_some() && path.exists() => {
                 self.limit = 2 * self.length;
                 self.make_room();
@@ -240,17 +254,18 @@ impl Journal {
         }
     }
 
-    /// What it says now: for a kernel that is built anew within this process.
+    /// Replays the file as it is now. The dispatcher uses this to recover from a panic.
     pub(super) fn read_back(&self) -> Remembered {
         let bytes = self.path.as_ref().and_then(|path| fs::read(path).ok()).unwrap_or_default();
         read(&bytes, &self.keeper, true)
     }
 
-    /// The run is over: the next one begins with nothing.
+    /// Deletes the log at the end of a run, so that the next run starts fresh.
     pub(super) fn remove(&mut self) {
         self.file = None;
         if let Some(path) = &self.path {
-            // What is left of it is another keeper's, of which nothing runs.
+            // A leftover log is ignored, because it belongs to another keeper and none of its processes is
+            // running.
             let _ = fs::remove_file(path);
         }
     }
@@ -262,7 +277,7 @@ impl Drop for Journal {
     }
 }
 
-/// A new file in place of the old one, and its length.
+/// Atomically replaces the log with a new file, and returns that file and its length.
 fn create(path: &Path, writer: &Writer, all: &Entry) -> io::Result<(File, u64)> {
     let new = path.with_extension("new");
     let mut bytes = Vec::new();
@@ -274,7 +289,7 @@ fn create(path: &Path, writer: &Writer, all: &Entry) -> io::Result<(File, u64)> 
     Ok((file, bytes.len() as u64))
 }
 
-/// One record.
+/// Appends `value` to the buffer as one record.
 fn frame(buffer: &mut Vec<u8>, value: &impl serde::Serialize) -> io::Result<()> {
     let start = buffer.len();
     buffer.extend_from_slice(&[0; HEAD]);
@@ -287,7 +302,7 @@ fn frame(buffer: &mut Vec<u8>, value: &impl serde::Serialize) -> io::Result<()> 
     Ok(())
 }
 
-/// Bodies of all records that are whole.
+/// Returns the JSON of each record, up to the first torn or corrupt one.
 fn bodies(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let (head, rest) = bytes.split_at_checked(HEAD)?;
@@ -400,7 +415,8 @@ mod tests {
         assert_eq!(open(directory.path(), us(), true).1, Remembered::default());
     }
 
-    /// As when a container is started again with its files: same boot, same number of the namespace.
+    /// This happens when a container is restarted with its files: the boot and the namespace number are the
+    /// same.
     #[test]
     fn a_keeper_from_before_the_first_process_has_nothing_to_say() {
         let directory = tempfile::tempdir().unwrap();
@@ -421,7 +437,7 @@ mod tests {
         journal.file = Some(File::options().write(true).open("/dev/full").unwrap());
         journal.write(&entry(2)).unwrap_err();
         journal.write(&entry(3)).unwrap();
-        // A second may pass here: as if it had failed later.
+        // Move the failure into the future, because a slow test could outlast the retry delay.
         *journal.lost.as_mut().unwrap() = clock::now() + Duration::from_secs(60);
         assert!(!journal.wants_all());
         journal.lost = Some(Time(0));
@@ -436,7 +452,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let (mut journal, _) = open(directory.path(), us(), false);
         journal.rewrite(&entry(1)).unwrap();
-        // In blocks of 512 bytes.
+        // `blocks` counts units of 512 bytes.
         let room = |journal: &Journal| 512 * journal.file.as_ref().unwrap().metadata().unwrap().blocks();
         while journal.length < 2 * RESERVE {
             assert!(room(&journal) >= journal.length + RESERVE / 2, "{}", journal.length);
@@ -449,7 +465,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let (mut journal, _) = open(directory.path(), us(), false);
         journal.rewrite(&entry(1)).unwrap();
-        // In the way of the new one.
+        // A directory with this name makes the rewrite fail.
         fs::create_dir(directory.path().join("journal.new")).unwrap();
         assert!(!journal.rewrite(&entry(2)).unwrap());
         journal.write(&entry(3)).unwrap();

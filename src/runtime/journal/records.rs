@@ -1,5 +1,7 @@
-//! What stands in a record, and how the engine's values are written there. Keys are added and never renamed: the next
-//! daemon may be a newer one. What is as usual is left out.
+//! The JSON format of the state log's records, and its conversions to and from the engine's types.
+//!
+//! Keys may be added but never renamed, because the next daemon may be a newer version. Default values are
+//! omitted.
 
 use std::time::Duration;
 
@@ -12,34 +14,34 @@ use woodward_engine::{Exit, Gen, Incident, Key, Reason, Time};
 
 use crate::record::Who;
 
-/// What has changed.
+/// One record of the state log: the changes since the previous record.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(in crate::runtime) struct Entry {
-    /// Greatest generation given out.
+    /// The highest generation number in use.
     #[serde(rename = "g")]
     pub(in crate::runtime) generation: u64,
-    /// Greatest number of an incident given out.
+    /// The highest incident number in use.
     #[serde(rename = "i")]
     pub(in crate::runtime) incident: u64,
-    /// Paths as they are now.
+    /// The new state of each path that has changed.
     #[serde(rename = "p", default, skip_serializing_if = "Vec::is_empty")]
     pub(in crate::runtime) paths: Vec<SavedPath>,
-    /// Paths that have nothing to be remembered any more.
+    /// The paths whose saved state is to be deleted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(in crate::runtime) gone: Vec<String>,
-    /// What is said in rows.
+    /// The status annotations that have changed.
     #[serde(rename = "s", default, skip_serializing_if = "Vec::is_empty")]
     pub(in crate::runtime) annotations: Vec<SavedAnnotation>,
-    /// Trees that have ended.
+    /// The trees that have terminated.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(in crate::runtime) ends: Vec<(String, SavedEnd)>,
-    /// What services have said of themselves.
+    /// The sd_notify states that have changed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(in crate::runtime) notified: Vec<Notified>,
 }
 
 impl Entry {
-    /// Nothing has changed.
+    /// Returns whether the record contains no changes.
     pub(in crate::runtime) fn is_empty(&self) -> bool {
         self.paths.is_empty()
             && self.gone.is_empty()
@@ -48,7 +50,7 @@ impl Entry {
             && self.notified.is_empty()
     }
 
-    /// What has changed later comes behind.
+    /// Moves the changes from `later` to the end of this record.
     pub(in crate::runtime) fn append(&mut self, later: &mut Entry) {
         move_to(&mut self.paths, &mut later.paths);
         move_to(&mut self.gone, &mut later.gone);
@@ -57,7 +59,7 @@ impl Entry {
         move_to(&mut self.notified, &mut later.notified);
     }
 
-    /// It has been written.
+    /// Empties the record after it has been written.
     pub(in crate::runtime) fn clear(&mut self) {
         clear(&mut self.paths);
         clear(&mut self.gone);
@@ -67,7 +69,8 @@ impl Entry {
     }
 }
 
-/// Room that is kept for the next entry; one that says a thousand starts would keep a megabyte.
+/// The capacity that each list keeps for the next record. Without this limit, a thousand starts would leave a
+/// megabyte allocated.
 const ROOM: usize = 64;
 
 fn clear<T>(list: &mut Vec<T>) {
@@ -75,7 +78,7 @@ fn clear<T>(list: &mut Vec<T>) {
     list.shrink_to(ROOM);
 }
 
-/// Puts what is in `later` behind what is in `list`.
+/// Moves all items of `later` to the end of `list`.
 fn move_to<T>(list: &mut Vec<T>, later: &mut Vec<T>) {
     if list.is_empty() {
         std::mem::swap(list, later);
@@ -85,32 +88,33 @@ fn move_to<T>(list: &mut Vec<T>, later: &mut Vec<T>) {
     }
 }
 
-/// What a generation has said of itself by sd_notify, as far as it lasts.
+/// The lasting state that a generation has reported with sd_notify.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(in crate::runtime) struct Notified {
-    /// Full path.
+    /// The full path of the service.
     pub(in crate::runtime) path: String,
-    /// Which start.
+    /// The generation that sent the messages.
     pub(in crate::runtime) generation: u64,
-    /// `STATUS=`.
+    /// The text of `STATUS=`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::runtime) status: Option<String>,
-    /// Reloading or stopping.
+    /// `reloading` or `stopping`, if the service has reported that.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::runtime) phase: Option<String>,
-    /// `WATCHDOG_USEC=`.
+    /// The value of `WATCHDOG_USEC=`, or 0 if the service turned its watchdog off.
     #[serde(skip_serializing_if = "Option::is_none")]
     watchdog: Option<u64>,
 }
 
 impl Notified {
-    /// It has said nothing yet.
+    /// Creates the state of a generation that has reported nothing yet.
     pub(in crate::runtime) fn new(path: String, generation: u64) -> Notified {
         Notified { path, generation, ..Notified::default() }
     }
 
-    /// How often it is going to say that it is alive, if it has changed that: `Some(None)`, no more.
+    /// Returns the watchdog interval if the service has changed it. `Some(None)` means that it turned the
+    /// watchdog off.
     pub(in crate::runtime) fn watchdog(&self) -> Option<Option<Duration>> {
         self.watchdog.map(|micros| Some(Duration::from_micros(micros)).filter(|time| !time.is_zero()))
     }
@@ -120,12 +124,12 @@ impl Notified {
         self.watchdog = Some(u64::try_from(micros).unwrap_or(u64::MAX));
     }
 
-    /// It has said anything.
+    /// Returns whether the service has reported anything that must be saved.
     pub(in crate::runtime) fn lasts(&self) -> bool {
         self.status.is_some() || self.phase.is_some() || self.watchdog.is_some()
     }
 
-    /// As it stands in its row.
+    /// Returns the text for the service's status row.
     pub(in crate::runtime) fn text(&self) -> Option<String> {
         match (&self.phase, &self.status) {
             (Some(phase), Some(status)) => Some(format!("{phase}: {status}")),
@@ -134,20 +138,20 @@ impl Notified {
     }
 }
 
-/// What a row says besides what the engine knows.
+/// The parts of a status row that the engine does not know.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(in crate::runtime) struct SavedAnnotation {
-    /// Full path.
+    /// The full path of the child.
     pub(in crate::runtime) path: String,
-    /// The last change, in one clause.
+    /// A short description of the last change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::runtime) reason: Option<String>,
-    /// Who holds or stopped it.
+    /// The operator who held or stopped the child.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::runtime) hand: Option<Who>,
 }
 
-/// [`adopt::SavedPath`], and the arguments of an instance.
+/// The stored form of [`adopt::SavedPath`], plus the arguments of an instance.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(in crate::runtime) struct SavedPath {
@@ -155,7 +159,7 @@ pub(in crate::runtime) struct SavedPath {
     pub(in crate::runtime) path: String,
     #[serde(rename = "g", skip_serializing_if = "is_default")]
     pub(in crate::runtime) generation: u64,
-    /// Held, and until when.
+    /// `Some` if the child is held. The inner value is the end of the hold.
     #[serde(skip_serializing_if = "is_default", with = "nested")]
     hold: Option<Option<u64>>,
     #[serde(skip_serializing_if = "is_default")]
@@ -174,12 +178,13 @@ pub(in crate::runtime) struct SavedPath {
     reason: Option<SavedReason>,
     #[serde(skip_serializing_if = "is_default")]
     instances: u32,
-    /// Seconds in the window, and the last of them: second and restarts.
+    /// The restart window: its number of entries, and its latest entries as pairs of a second and a restart
+    /// count.
     #[serde(rename = "w", skip_serializing_if = "is_default")]
     window: (usize, Vec<(u64, u32)>),
     #[serde(rename = "c", skip_serializing_if = "is_default")]
     child: Option<Child>,
-    /// Of an instance: name and value.
+    /// The names and values of an instance's arguments.
     #[serde(skip_serializing_if = "is_default")]
     pub(in crate::runtime) arguments: Vec<(String, String)>,
     /// `None` unless an apply has started it recently.
@@ -187,6 +192,7 @@ pub(in crate::runtime) struct SavedPath {
     trial: Option<SavedTrial>,
 }
 
+/// The stored form of [`SavedChild`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct Child {
@@ -204,10 +210,10 @@ struct Child {
     until: Option<u64>,
     #[serde(skip_serializing_if = "is_default")]
     n: u32,
-    /// Milliseconds.
+    /// The restart delay, in milliseconds.
     #[serde(skip_serializing_if = "is_default")]
     delay: u64,
-    /// It has a key of its own, which only means something to the daemon that gave it.
+    /// Set for an instance with its own key. The value is meaningful only to the daemon that assigned it.
     #[serde(skip_serializing_if = "is_default")]
     key: Option<u32>,
     #[serde(rename = "down", skip_serializing_if = "is_default")]
@@ -222,6 +228,7 @@ struct Child {
     sick: bool,
 }
 
+/// The stored form of [`SavedSupervisor`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct Supervisor {
@@ -235,6 +242,7 @@ struct Supervisor {
     gave_up: bool,
 }
 
+/// The stored form of [`SavedState`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum State {
@@ -257,7 +265,7 @@ enum State {
     Parked,
 }
 
-/// Writes a type of the engine's that has no data of its own under the same names.
+/// Defines a serializable copy of a fieldless enum of the engine, with conversions in both directions.
 macro_rules! same {
     ($(#[$doc:meta])* $name:ident = $engine:path { $($variant:ident),* $(,)? }) => {
         $(#[$doc])*
@@ -281,11 +289,11 @@ macro_rules! same {
 
 same!(Stop = adopt::Stop { Asked, TooLate, Declined });
 same!(
-    /// [`Reason`].
+    /// The stored form of [`Reason`].
     SavedReason = Reason { Normal, Shutdown, ShutdownTerm, Crash, Killed, FailedStart, BadSpec, NotReady, Sick }
 );
 
-/// [`Exit`].
+/// The stored form of [`Exit`].
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(in crate::runtime) enum SavedExit {
@@ -295,7 +303,7 @@ pub(in crate::runtime) enum SavedExit {
     Unknown,
 }
 
-/// [`TreeEnd`].
+/// The stored form of [`TreeEnd`].
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(in crate::runtime) enum SavedEnd {
@@ -311,7 +319,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// `Some(None)` as `null`, which is otherwise the same as nothing.
+/// Serializes `Some(None)` as `null` and reads it back. By default, serde would read `null` as `None`.
 mod nested {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -325,12 +333,12 @@ mod nested {
 }
 
 same! {
-    /// [`Trial`].
+    /// The stored form of [`Trial`].
     SavedTrial = Trial { None, Next, Starting, Probation, AlreadyRun }
 }
 
 impl SavedPath {
-    /// As the engine saves it.
+    /// Converts the engine's saved state of a path.
     pub(in crate::runtime) fn of(saved: adopt::SavedPath, arguments: Vec<(String, String)>) -> SavedPath {
         SavedPath {
             path: saved.path,
@@ -360,7 +368,7 @@ impl SavedPath {
         self.trial.map(Into::into)
     }
 
-    /// The rest of the window was written before.
+    /// Merges in the earlier part of the restart window, since a record holds only its latest entries.
     pub(super) fn go_on_from(&mut self, old: Option<SavedPath>) {
         let (len, runs) = std::mem::take(&mut self.window);
         let mut window = old.map_or_else(SavedWindow::default, |old| window(old.window));
@@ -368,7 +376,7 @@ impl SavedPath {
         self.window = (window.len, window.runs);
     }
 
-    /// As the engine takes it. `key`: what an instance runs, in this daemon's table.
+    /// Converts back to the engine's type. `key` is an instance's key in this daemon's table.
     pub(in crate::runtime) fn restore(self, key: Option<Key>) -> adopt::SavedPath {
         adopt::SavedPath {
             path: self.path,
@@ -387,7 +395,7 @@ impl SavedPath {
         }
     }
 
-    /// An instance with arguments of its own.
+    /// Returns whether this is an instance with its own arguments.
     pub(in crate::runtime) fn is_instance(&self) -> bool {
         self.child.as_ref().is_some_and(|child| child.key.is_some())
     }

@@ -1,4 +1,4 @@
-//! The kernel's one timer.
+//! The dispatcher's single timer.
 
 use std::time::Duration;
 
@@ -8,11 +8,11 @@ use woodward_engine::Time;
 use super::super::inbox::Inbox;
 use crate::os::clock;
 
-/// A deadline that has moved further away than this is set back.
+/// The timer is not reset for a deadline that moves later by at most this much.
 const SLACK: Duration = Duration::from_millis(20);
 
-/// Calls for a turn when a deadline is due. A deadline that has moved a little further away is not set
-/// back, it only costs one turn with nothing to do.
+/// Requests a turn when the next deadline is due. It may fire up to [`SLACK`] early, which only costs one
+/// idle turn.
 pub(super) struct Alarm {
     at: watch::Sender<Option<Time>>,
 }

@@ -1,4 +1,5 @@
-//! The kernel's part of a reload: keys for the new plan, what follows from it, what is kept of it.
+//! The dispatcher's part of an apply: it assigns keys to the new plan, previews the changes, saves the
+//! configuration and hands the plan to the engine.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -23,7 +24,7 @@ use crate::record::fact::FactLine;
 use crate::record::format::is_within;
 use crate::tree::{self};
 
-/// Instances and the plans that they get.
+/// A running instance of a template, with its plan under the new template.
 pub(super) struct Instance {
     path: String,
     key: Key,
@@ -32,7 +33,7 @@ pub(super) struct Instance {
 }
 
 impl Kernel {
-    /// A tree was read anew.
+    /// Applies or previews a proposal, and sends the response.
     pub(super) fn apply(
         &mut self,
         proposal: Proposal,
@@ -41,7 +42,7 @@ impl Kernel {
         answer: oneshot::Sender<Verdict>,
     ) {
         let verdict = self.try_to_apply(proposal, dry, who);
-        // Whoever asked may have gone away.
+        // The client may have disconnected.
         let _ = answer.send(verdict);
     }
 
@@ -61,14 +62,14 @@ impl Kernel {
         // A new key makes the engine retry what the last apply has parked, since the fix may be outside the tree file.
         let is_retried = |worker: &WorkerRef| purpose != Purpose::Set && self.has_failed_trial(&worker.path);
         let renewal = self.table.renew(running, |worker| self.must_start_anew(worker) || is_retried(worker));
-        // Only whether the keys differ matters before it is done.
+        // A placeholder is enough for the preview, which only checks whether the keys differ.
         let nobody = Key(u32::MAX);
         let changed = || instances.iter().filter(|instance| !instance.is_same);
         let apply = Apply { tree: renewal.tree(), instances: changed().map(|i| (i.key, nobody)).collect() };
         let prospects = match self.engine.foresee(&id, &apply) {
             Ok(prospects) => prospects,
             Err(_) if is_new => self.engine.foresee_addition(apply.tree),
-            // What follows from it follows where it runs.
+            // The group is not active here, so the apply affects no process on this node.
             Err(_) if self.is_away(&id) => Vec::new(),
             Err(kind) => {
                 return Err(Refused::Broken(format!("cannot apply {id}: {kind:?}; nothing was changed")));
@@ -115,7 +116,7 @@ impl Kernel {
         Ok((forecast, Some(done)))
     }
 
-    /// From now on by this plan.
+    /// Switches to the new plan and hands it to the engine. Returns a receiver for the engine's reply.
     fn go_by(
         &mut self,
         renewal: Renewal,
@@ -162,7 +163,7 @@ impl Kernel {
         }
         let (answer, done) = oneshot::channel();
         if self.is_away(&id) {
-            // Who waits may have gone away.
+            // The client may have disconnected.
             let _ = answer.send(Reply::Ok);
             return done;
         }
@@ -175,8 +176,8 @@ impl Kernel {
         done
     }
 
-    /// What needs no restart holds for what runs, from now on. Health is the monitor's, which looks at every row that has
-    /// changed.
+    /// Passes the changes that need no restart to the running generations. The health monitor picks up its
+    /// own changes from the changed rows.
     fn replan_live(&mut self, id: &str) {
         let table = &self.table;
         for live in self.live.values().filter(|live| is_within(&live.worker.child.path, id)) {
@@ -191,7 +192,8 @@ impl Kernel {
         }
     }
 
-    /// Started by an earlier plan after a new one was kept: its supervisor has not come to that yet.
+    /// Marks a generation as outdated if it starts with an earlier plan, because the apply has not reached
+    /// its supervisor yet.
     pub(super) fn note_if_outdated(&mut self, generation: Gen, path: PathId, key: Key) {
         if self.changes.is_empty() {
             return;
@@ -210,8 +212,8 @@ impl Kernel {
         }
     }
 
-    /// Returns whether this daemon knows what a running service was started with. Of an outdated service that it has adopted, it
-    /// knows only that the service is outdated.
+    /// Returns whether this daemon knows which plan a running service was started with. For an outdated
+    /// service that it has adopted, it knows only that the service is outdated.
     fn is_plan_known(&self, path: &PathForecast) -> bool {
         self.live.get(&Gen(path.generation)).is_some_and(|live| self.table.is_of_plan(&path.path, live.key))
     }
@@ -220,7 +222,8 @@ impl Kernel {
         self.engine.find(path).is_some_and(|id| self.engine.has_failed_trial(id))
     }
 
-    /// It is not ready yet, and waits for another condition.
+    /// Returns whether a service must restart because it is still waiting for a readiness condition that has
+    /// changed.
     fn must_start_anew(&self, worker: &WorkerRef) -> bool {
         let row = self.engine.find(&worker.path).and_then(|id| self.engine.row(id));
         row.is_some_and(|row| {
@@ -229,7 +232,7 @@ impl Kernel {
         })
     }
 
-    /// Instances of pools with arguments of their own, made anew from the templates of this plan.
+    /// Instantiates the new templates for each running instance that has its own arguments.
     fn instances_of(&self, plan: &Plan, purpose: Purpose) -> Result<Vec<Instance>, Refused> {
         let templates: HashMap<&str, &WorkerPlan> =
             plan.workers.iter().map(|worker| (worker.path.as_str(), worker)).collect();
@@ -243,7 +246,7 @@ impl Kernel {
             let Some((key, entry)) = row.key.and_then(|key| Some((key, self.table.worker(key)?))) else {
                 continue;
             };
-            // One that has no arguments of its own is the template itself.
+            // An instance without its own arguments runs the template's plan.
             let Some(new) = templates.get(template).filter(|_| !self.table.is_of_plan(template, key)) else {
                 continue;
             };
@@ -256,6 +259,7 @@ impl Kernel {
         Ok(instances)
     }
 
+    /// Combines the engine's preview of each path with the keys that have changed.
     pub(super) fn forecast(
         &self,
         id: &str,
@@ -315,7 +319,7 @@ impl Kernel {
     }
 }
 
-/// What the engine is told of each path; the root too.
+/// The engine's specification of a root or of a child.
 enum Spec<'p> {
     Root(&'p spec::Tree),
     Child(&'p spec::Child),

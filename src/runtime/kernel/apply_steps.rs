@@ -51,11 +51,12 @@ impl Kernel {
         }
     }
 
-    /// Starts a one-shot that the engine does not know. Its process has a path of its own, so that it cannot collide with a
-    /// restart of the old version and a later daemon stops it. Its output goes to the log of the real path.
+    /// Starts a one-shot that the engine does not know about. Its process has its own path, so that it cannot
+    /// collide with a restart of the old version and a later daemon stops it. Its output goes to the log of
+    /// the real path.
     fn run_first(&mut self, plan: &WorkerPlan, generation: Gen) {
         self.engine.reserve_generations(generation);
-        // The next start of the engine reports it if generations cannot be reserved.
+        // If the generation cannot be reserved, the next regular start reports it.
         let _ = self.block.cover(generation);
         let key = self.table.former(plan.clone());
         let Some(entry) = self.table.worker(key) else { return };
@@ -82,7 +83,7 @@ impl Kernel {
         }
     }
 
-    /// Passes the result on if this event is the last one of a one-shot that runs first.
+    /// Forwards the result if this is the final event of a one-shot that runs first.
     pub(super) fn hear_first(&mut self, generation: Gen, event: &WorkerEvent) {
         if self.runs_first.as_ref().is_none_or(|(first, _)| *first != generation) {
             return;
@@ -97,7 +98,8 @@ impl Kernel {
         }
     }
 
-    /// Takes a tree out of the stored configuration. If the daemon dies now, the next one stops what is left of the tree.
+    /// Removes a tree from the saved configuration. If the daemon dies now, the next one stops what is left
+    /// of the tree.
     fn remove_tree(&mut self, id: &str, dry: bool, who: &Who) -> Result<Forecast, Refused> {
         let plan = self.plans.load().iter().find(|plan| *plan.tree.id == *id).map(|plan| plan.head());
         let plan = plan.ok_or(Refused::Closed)?;

@@ -1,4 +1,4 @@
-//! The kernel's part in groups: see [`crate::runtime::groups`].
+//! The dispatcher's handling of failover groups. See [`crate::runtime::groups`].
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,18 +14,18 @@ use crate::os::clock;
 use crate::record::fact::FactLine;
 use crate::record::format::leaf;
 
-/// The groups that are active.
+/// The failover groups that are active on this node, by name.
 #[derive(Default)]
 pub(super) struct ActiveGroups(HashMap<Arc<str>, ActiveGroup>);
 
-/// One tree of a group, from its activation to its end.
+/// One activation of a group, from its start until its tree has terminated.
 struct ActiveGroup {
     epoch: u64,
-    /// It is to end now.
+    /// Whether its services are killed instead of being stopped in order.
     killing: bool,
-    /// The person who has stopped it.
+    /// The operator who stopped the group.
     by: Option<Who>,
-    /// What was last said of a child of it that failed.
+    /// A description of the last failure of one of its children.
     words: String,
 }
 
@@ -36,7 +36,7 @@ impl ActiveGroup {
 }
 
 impl ActiveGroups {
-    /// Those that an earlier daemon left running.
+    /// Marks the groups that an earlier daemon left running as active.
     pub(super) fn found(groups: Vec<(Arc<str>, u64)>) -> ActiveGroups {
         ActiveGroups(groups.into_iter().map(|(group, epoch)| (group, ActiveGroup::new(epoch))).collect())
     }
@@ -47,12 +47,12 @@ impl ActiveGroups {
 }
 
 impl Kernel {
-    /// A tree that a cluster places.
+    /// Returns whether a tree is a failover group.
     pub(super) fn is_group(&self, tree: &str) -> bool {
         self.plans.load().iter().any(|plan| *plan.tree.id == *tree && plan.failover.is_some())
     }
 
-    /// This tree is a cluster's, and away.
+    /// Returns whether a tree is a failover group that is not active on this node.
     pub(super) fn is_away(&self, tree: &str) -> bool {
         self.is_group(tree) && !self.active.has(tree)
     }
@@ -61,7 +61,7 @@ impl Kernel {
         self.plans.load().iter().any(|plan| plan.failover.is_some())
     }
 
-    /// Whether what is asked to stop is to be killed.
+    /// Returns whether a request to stop this generation must kill it at once.
     pub(super) fn kills(&self, generation: Gen) -> bool {
         let of_group = || {
             let live = self.live.get(&generation)?;
@@ -98,15 +98,15 @@ impl Kernel {
         self.ask(group, Verb::StopTree);
     }
 
-    /// What runs in any group has been killed.
+    /// Stops all active groups at once, because the lease has expired and their processes have been killed.
     pub(super) fn term_over(&mut self) {
         let active: Vec<(Arc<str>, u64)> =
             self.active.0.iter().map(|(group, group_run)| (group.clone(), group_run.epoch)).collect();
         active.iter().for_each(|(group, epoch)| self.deactivate(group, *epoch, true));
     }
 
-    /// A person's word about the root of a group: its stop is told to the cluster and lasts there, its start is the
-    /// cluster's. `None`: it was dealt with.
+    /// Intercepts an operator's start or stop of a group's root, because the cluster must learn of a stop and
+    /// decides on a start. Returns the request for the engine, or `None` if it has been answered here.
     pub(super) fn ask_of_group(
         &mut self,
         path: &str,
@@ -127,12 +127,12 @@ impl Kernel {
             }
             (Verb::Start, None) => {
                 self.groups.tell(path, 0, Happening::Wanted { by: who.clone() });
-                // Whoever asked may have gone away.
+                // The client may have disconnected.
                 let _ = answer.send(Reply::Ok);
                 None
             }
             (Verb::Stop { .. }, None) => {
-                // As above.
+                // The client may have disconnected.
                 let _ = answer.send(Reply::Error(ErrorKind::Noproc));
                 None
             }
@@ -140,7 +140,7 @@ impl Kernel {
         }
     }
 
-    /// What a fact means for a group.
+    /// Reports a fact to the cluster task if it concerns an active group.
     pub(super) fn hear_of_group(&mut self, fact: &Fact, path: &str) {
         let Some(group_run) = self.active.0.get_mut(root(path)) else { return };
         match fact.what {
@@ -158,14 +158,14 @@ impl Kernel {
         }
     }
 
-    /// The tree of a group has ended; `false`: it is none.
+    /// Reports that a group's tree has terminated. Returns `false` if the tree is not an active group.
     pub(super) fn group_ended(&mut self, tree: &str, how: TreeEnd) -> bool {
         let Some(ActiveGroup { epoch, by, words, .. }) = self.active.0.remove(tree) else { return false };
         self.groups.tell(tree, epoch, Happening::Ended { how, by, words });
         true
     }
 
-    /// Those that go on from an earlier daemon: all of them may have been ready for long.
+    /// Reports the adopted groups that are already up, since no new `Ready` fact will come for them.
     pub(super) fn tell_of_found(&mut self) {
         for (group, group_run) in &self.active.0 {
             let root = self.engine.find(group).and_then(|id: PathId| self.engine.row(id));

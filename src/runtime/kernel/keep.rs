@@ -1,8 +1,8 @@
-//! Writing down what the next daemon must know: see [`crate::runtime::journal`].
+//! Writes the dispatcher's state to the state log. See [`crate::runtime::state_log`].
 //!
-//! After each decision what it changed is put into one entry. The entry is written before a start that has been decided
-//! goes out, so that no generation runs that nobody knows of, and at the end of the turn. Only then the keeper is told
-//! that it need not keep the ends that were heard.
+//! The changes from each decision are collected in one record. It is written before any start is sent to the
+//! keeper, so that no unrecorded generation runs, and again at the end of the turn. Only then are exits
+//! acknowledged to the keeper, which stores them until that point.
 
 use std::collections::HashMap;
 use std::io;
@@ -16,24 +16,24 @@ use crate::os::notify::NotifyServer;
 use crate::record::fact::FactLine;
 use crate::runtime::journal::{Entry, RETRY_DELAY, SavedEnd, SavedPath};
 
-/// What is not written down yet.
+/// Changes that have not been written to the state log yet.
 #[derive(Default)]
 pub(super) struct Unsaved {
-    /// What has changed.
+    /// The changes, except for removed paths.
     entry: Entry,
-    /// Paths that have nothing to be remembered any more, each with how many were noted before it went.
+    /// The removed paths, each with the number of entries that `record.paths` had at the time of the removal.
     gone: Vec<(String, usize)>,
-    /// Ends that the keeper keeps until they are in the journal.
+    /// The exits to acknowledge to the keeper once they are in the state log.
     unacknowledged: Vec<(Arc<str>, Gen)>,
 }
 
 impl Unsaved {
-    /// An end was heard.
+    /// Queues the acknowledgement of an exit until the next write.
     pub(super) fn acknowledge_later(&mut self, path: Arc<str>, generation: Gen) {
         self.unacknowledged.push((path, generation));
     }
 
-    /// A tree has ended.
+    /// Records that a tree has terminated.
     pub(super) fn end(&mut self, tree: String, how: SavedEnd) {
         self.entry.ends.push((tree, how));
     }
@@ -50,8 +50,9 @@ impl Unsaved {
         self.gone.push((path, self.entry.paths.len()));
     }
 
-    /// What is to be written. Whoever reads it takes out first what is gone: what was noted of that before must not be in
-    /// it, or an instance that came and went within a turn would be there again, and start.
+    /// Returns the record to write. A reader applies removals first, so entries from before a removal are
+    /// dropped here. Otherwise an instance that was added and removed in one turn would be restored and
+    /// started.
     fn settle(&mut self) -> &mut Entry {
         let gone = std::mem::take(&mut self.gone);
         if !gone.is_empty() {
@@ -73,7 +74,8 @@ impl Unsaved {
 }
 
 impl Kernel {
-    /// The engine has decided: what it has changed is noted, what it wants is queued.
+    /// Queues the engine's new effects and stages the paths that it has changed. If the effects include a
+    /// start, it writes the state log at once.
     pub(super) fn follow(&mut self) {
         let starts = self.decided.iter().any(|effect| matches!(effect, Effect::Start { .. }));
         self.effects.extend(self.decided.drain(..));
@@ -106,7 +108,7 @@ impl Kernel {
         SavedPath::of(saved, arguments.unwrap_or_default()).with_trial(trial)
     }
 
-    /// Writes what has been noted.
+    /// Writes the staged changes, and then acknowledges the exits among them.
     pub(super) fn keep(&mut self) {
         self.commit();
         let entry = self.committed.settle();
@@ -123,7 +125,8 @@ impl Kernel {
         self.acknowledge();
     }
 
-    /// All trees have ended: there is nothing that another daemon could take over, and it shall not look for it either.
+    /// Discards the staged changes when all trees have terminated, because there is nothing left for another
+    /// daemon to take over.
     pub(super) fn save_nothing(&mut self) {
         self.commit();
         self.committed.forget();
@@ -136,18 +139,19 @@ impl Kernel {
         }
     }
 
-    /// The event before this one is done with, and nothing has panicked.
+    /// Marks the changes from the previous input as safe to write, now that it has been handled without a
+    /// panic.
     pub(super) fn commit(&mut self) {
         self.committed.append(&mut self.unsaved);
     }
 
-    /// Writes what the events before this one have done; what this one did is forgotten.
+    /// Writes the changes from earlier inputs, and discards those from the current one.
     pub(super) fn save_committed(&mut self) {
         self.unsaved = Unsaved::default();
         self.keep();
     }
 
-    /// Writes everything that has to be written in this turn.
+    /// Writes all changes at the end of a turn, and rewrites the log if necessary.
     pub(super) fn save_changes(&mut self) {
         if self.journal.is_on() {
             self.unsaved.entry.annotations.extend(self.annotations.take_changed(false));
@@ -157,7 +161,8 @@ impl Kernel {
         }
         self.keep();
         if self.journal.is_removed() {
-            // Without it the next daemon reads what lies on the disk by then.
+            // The applied configuration may be gone too, and the next daemon would then read the current tree
+            // files.
             let _ = self.applied.load().keep();
             self.save_everything();
         } else if self.journal.wants_all() {
@@ -165,7 +170,7 @@ impl Kernel {
         }
     }
 
-    /// Writes the journal anew.
+    /// Rewrites the state log with the complete state.
     pub(super) fn save_everything(&mut self) {
         if !self.journal.is_on() {
             return;
@@ -191,7 +196,7 @@ impl Kernel {
         match self.journal.rewrite(&all) {
             Ok(false) => {}
             Ok(true) => {
-                // What has failed before may have been the whole disk.
+                // The disk may have been full, so the applied configuration is saved again too.
                 let _ = self.applied.load().keep();
                 let text = "the run state is being saved again".to_owned();
                 self.record.fact(FactLine::note(clock::wall(), 0, "", 0, "kept_again", text));
@@ -203,7 +208,7 @@ impl Kernel {
         }
     }
 
-    /// Nothing else may happen for days.
+    /// Requests a turn after the retry delay, since no input may arrive for days.
     fn try_later(&self) {
         let inbox = self.inbox.clone();
         tokio::spawn(async move {
@@ -212,7 +217,7 @@ impl Kernel {
         });
     }
 
-    /// What somebody removes is written anew.
+    /// Watches the run directory, so that deleted files are recreated.
     pub(super) fn watch_run_state(&mut self) {
         let inbox = self.inbox.clone();
         let notify = self.context.notify.as_ref().map(NotifyServer::restorer);

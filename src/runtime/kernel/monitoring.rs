@@ -1,5 +1,5 @@
-//! The kernel and the health monitor: at the end of each turn it tells the [`HealthMonitor`] who is up, looks after those
-//! whose moment has come, records what comes of it, and tells the engine who hangs.
+//! Connects the dispatcher to the [`HealthMonitor`]. At the end of each turn, it updates which paths are up,
+//! runs the checks that are due, records the results and reports unhealthy services to the engine.
 //!
 //! [`HealthMonitor`]: super::super::health::HealthMonitor
 
@@ -14,15 +14,15 @@ use super::tell::secrets;
 use crate::os::clock;
 use crate::record::fact::FactLine;
 
-/// Whether those that rely on it are without it. What a person is to start, and nobody has yet, was never there: they came
-/// up without it.
+/// Returns whether a child counts as down for the health checks of its dependents. A manual service that has
+/// never been started does not, because they came up without it.
 fn is_missed(row: &Row) -> bool {
     let was_never_there = row.manual && row.generation == Gen(0);
     !matches!(row.state, State::Up | State::Done) && !was_never_there
 }
 
 impl Kernel {
-    /// One round. What it decides is carried out in the next turn.
+    /// Handles the checks and deadlines that are due. Any resulting effects are only queued.
     pub(super) fn make_rounds(&mut self) {
         self.see_who_is_up();
         let now = clock::now();
@@ -35,7 +35,7 @@ impl Kernel {
         }
     }
 
-    /// Begins and ends watches with what has changed.
+    /// Starts and stops watches for the paths that have changed.
     fn see_who_is_up(&mut self) {
         let Kernel { engine, publisher, table, monitor, live, plans, .. } = self;
         for &id in publisher.collect(engine) {
@@ -59,7 +59,7 @@ impl Kernel {
         }
     }
 
-    /// A service speaks of its own liveness.
+    /// Handles a watchdog message from a service.
     pub(super) fn hear_life(&mut self, generation: Gen, life: Life) {
         let Kernel { engine, monitor, live, table, spoken, plans, .. } = self;
         let Some(live) = live.get_mut(&generation) else { return };
@@ -75,7 +75,7 @@ impl Kernel {
             }
             (Some(watched), life) => monitor.spoke(engine, &live.worker, watched, life),
             (None, Life::Trigger) => vec![Outcome::Sick(TRIGGERED.to_owned())],
-            // One that is not up yet is watched as soon as it is.
+            // If the service is not up yet, its watch starts when it is.
             (None, Life::Every(Some(_))) => {
                 let row = engine.path_of(generation).and_then(|id| Some((id, engine.row(id)?)));
                 if let Some((id, row)) = row.filter(|(_, row)| row.state == State::Up)
@@ -92,7 +92,7 @@ impl Kernel {
         self.take_up(generation, outcomes);
     }
 
-    /// A question was answered.
+    /// Handles the result of health check number `n`.
     pub(super) fn hear_answer(&mut self, generation: Gen, n: u32, answer: Result<(), NotReady>) {
         let Kernel { engine, monitor, live, .. } = self;
         let Some(live) = live.get_mut(&generation) else { return };

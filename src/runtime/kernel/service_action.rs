@@ -1,5 +1,6 @@
-//! Signals and reloads: what is done to a running service without the engine. Each is a fact; a reload command is a
-//! helper of the generation, and whoever asked waits for its end, nobody else.
+//! Signals and reloads, which act on a running service without involving the engine. Each one is recorded as
+//! an event. A reload command runs as a helper process of the generation, and only the requesting client
+//! waits for it.
 
 use std::time::Duration;
 
@@ -16,8 +17,8 @@ use crate::plan::Reload;
 use crate::record::fact::FactLine;
 use crate::record::format;
 
-/// A service that ends well, or by the signal itself, so soon after one that an init was sent and passed on has ended
-/// because of it. Engines kill what has not stopped by then.
+/// If a service exits successfully or dies of a forwarded signal within this time, the signal counts as the
+/// cause. Container runtimes kill a container that has not stopped by then.
 const BY_SIGNAL: Duration = Duration::from_secs(60);
 
 /// The reason for which a service that is still starting is not reloaded.
@@ -32,7 +33,7 @@ impl ServiceActionError {
 }
 
 impl Kernel {
-    /// A signal that an init was sent.
+    /// Forwards a signal that woodward received as an init process.
     pub(super) fn pass_on(
         &mut self,
         path: &str,
@@ -52,8 +53,9 @@ impl Kernel {
         self.act(path, ServiceAction::Signal(signal), &who, answer);
     }
 
-    /// Whether an end of this generation is what was asked of the container: images of nginx, httpd or haproxy are
-    /// stopped by a signal of that service (`STOPSIGNAL`), and a restart would keep the container from stopping.
+    /// Returns whether this exit was caused by a forwarded signal and should shut everything down. Images of
+    /// nginx, httpd or haproxy use a signal of that service as their `STOPSIGNAL`, and a restart would keep
+    /// the container from stopping.
     pub(super) fn stops_all(&self, generation: Gen, exit: Exit) -> bool {
         let passed_on = self.live.get(&generation).and_then(|live| live.remarks.as_ref()?.passed_on);
         passed_on.is_some_and(|(signal, at)| {
@@ -70,7 +72,7 @@ impl Kernel {
     ) {
         let done = self.try_to_act(path, action, who, answer);
         if let Err((error, answer)) = done {
-            // Whoever asked may have gone away.
+            // The client may have disconnected.
             let _ = answer.send(Err(error));
         }
     }
@@ -134,7 +136,7 @@ impl Kernel {
                             Err(ServiceActionError::Failed { path, why: why.why })
                         }
                     };
-                    // Whoever asked may have gone away.
+                    // The client may have disconnected.
                     let _ = answer.send(result);
                 });
                 return Ok(());
@@ -151,7 +153,7 @@ impl Kernel {
         } else {
             format!("sent {name}{by}")
         });
-        // Whoever asked may have gone away.
+        // The client may have disconnected.
         let _ = answer.send(Ok(()));
         Ok(())
     }

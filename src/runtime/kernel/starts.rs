@@ -1,9 +1,10 @@
-//! Starts that wait for their turn.
+//! The queue of starts that wait for the keeper.
 //!
-//! The keeper starts a few processes at a time. Each order that waits for it has descriptors and a copy of its environment: those
-//! of ten thousand are more than a process may have. So a generation gets its worker at once, and that begins when the keeper has
-//! room; until then it is a number in a queue, and if it is stopped meanwhile it ends without a process. A worker that finds no
-//! room later, for a hook or a stop command, comes into the same queue.
+//! The keeper starts only a few processes at a time. Each pending request holds descriptors and a copy of an
+//! environment, so ten thousand of them would exceed the limits of a process. A generation therefore gets its
+//! worker at once, but that worker waits here until the keeper has capacity. If it is stopped meanwhile, it
+//! finishes without a process. A worker that later finds no capacity for a hook or a stop command joins the
+//! same queue.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,32 +15,33 @@ use woodward_engine::{Gen, Time};
 use super::{Kernel, ROOM};
 use crate::runtime::worker::WorkerState;
 
-/// While some wait, a turn is due so soon at the latest: that a hook has been started makes room, and nobody says so.
+/// The polling interval while starts are queued. Polling is needed because the start of a hook frees capacity
+/// without producing an input.
 const LOOK_AGAIN: Duration = Duration::from_millis(10);
 
-/// Generations that have a process to start.
+/// The generations that are waiting to start a process.
 #[derive(Default)]
 pub(super) struct Starts {
     waiting: VecDeque<Gen>,
-    /// Room is kept for them until their actors have run.
+    /// Workers that have left the queue. Capacity is reserved for them until their actors have run.
     admitted: Vec<Arc<WorkerState>>,
 }
 
 impl Starts {
-    /// When to look for room again.
+    /// Returns when to check for capacity again, or `None` if the queue is empty.
     pub(super) fn deadline(&self, now: Time) -> Option<Time> {
         (!self.waiting.is_empty()).then(|| now + LOOK_AGAIN)
     }
 }
 
 impl Kernel {
-    /// Its worker goes on as soon as those before it have.
+    /// Queues a generation, so that its worker continues after those ahead of it.
     pub(super) fn in_turn(&mut self, generation: Gen) {
         self.starts.waiting.push_back(generation);
         self.admit_waiting();
     }
 
-    /// As many go on as there is room for.
+    /// Resumes as many queued workers as the keeper has capacity for.
     pub(super) fn admit_waiting(&mut self) {
         self.starts.admitted.retain(|worker| worker.is_about_to_go_on());
         while let Some(&generation) = self.starts.waiting.front()
@@ -55,7 +57,7 @@ impl Kernel {
         }
     }
 
-    /// A worker takes the steps that are due, or its actor does.
+    /// Lets a worker take its next steps, in its actor if it needs one.
     pub(super) fn go_on(&mut self, generation: Gen) {
         if let Some(live) = self.live.get(&generation) {
             live.worker.go_on();

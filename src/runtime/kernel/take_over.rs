@@ -1,10 +1,12 @@
-//! Going on from what was kept and what is found running: when a daemon begins, and after a panic in a turn.
+//! Takes over from the state log and the running processes, when a daemon starts and after a panic in a turn.
 //!
-//! A turn that panics leaves an engine nobody can trust. The event it was looking at is recorded as poison and not looked
-//! at again; a new engine goes on from what the journal says, which is the state before that event, and from the seats,
-//! which keep their processes and are not told anything. What was queued is still heard. Requests that waited for the
-//! old engine are answered that the kernel is gone. Three panics within [`PANIC_PERIOD`] are too many: the actor fails, the
-//! daemon ends, and its keeper starts the next one.
+//! After a panic, the engine's state cannot be trusted. The input that caused it is recorded and skipped. A
+//! new engine is built from the state log, which has the state before that input, and from the workers, whose
+//! processes are not disturbed. Queued inputs are still handled, but requests that were waiting for the old
+//! engine fail.
+//!
+//! After three panics within [`PANIC_PERIOD`], the actor fails, the daemon exits and the keeper starts a new
+//! one.
 
 use std::any::Any;
 use std::collections::{HashMap, HashSet};
@@ -27,17 +29,17 @@ use crate::runtime::task::text_of;
 use crate::runtime::worker::WorkerState;
 use crate::tree::{self};
 
-/// So many panics ...
+/// The daemon exits after this many panics within [`PANIC_PERIOD`].
 const MAX_PANICS: usize = 3;
-/// ... within this time end the daemon.
+/// The time window in which panics are counted.
 const PANIC_PERIOD: Duration = Duration::from_secs(10);
 
 impl Kernel {
-    /// The first turn is prepared: all trees run, as far as they do not run already.
+    /// Prepares the first turn: adopts the running services and starts the rest of each tree.
     pub(super) fn begin(&mut self, remembered: Remembered) {
         self.engine.reserve_generations(self.block.bound());
         let mut saved = self.recall(remembered);
-        // Tasks went with the program that had them, which is no fault of theirs.
+        // Tasks died with the previous program, which must not count as a crash.
         let is_task = |path: &str| {
             let worker = self.table.find(path).and_then(|key| self.table.worker(key));
             worker.is_some_and(|worker| worker.plan.task)
@@ -51,7 +53,7 @@ impl Kernel {
         self.watch_run_state();
     }
 
-    /// What was written down, for the engine; the rest is put where it belongs.
+    /// Restores the dispatcher's own part of the saved state, and returns the engine's part.
     fn recall(&mut self, remembered: Remembered) -> adopt::Saved {
         let Remembered { generation, incident, paths, annotations, ends, notified } = remembered;
         self.recalled = notified;
@@ -82,7 +84,7 @@ impl Kernel {
         saved
     }
 
-    /// An instance of a pool, from its arguments.
+    /// Recreates the plan of an instance from its template and arguments.
     fn make_again(&mut self, path: &str, arguments: &[(String, String)]) -> Result<Option<Key>, String> {
         let pool = path.rsplit_once('/').map_or("", |(pool, _)| pool);
         let (template, plan) = self.table.template(pool).ok_or("its template no longer exists")?;
@@ -90,7 +92,8 @@ impl Kernel {
         Ok(self.table.add_instance(template, plan, arguments.to_vec()))
     }
 
-    /// Hands all trees to the engine; what has no place in them any more is stopped.
+    /// Hands all trees except inactive groups to the engine, and stops the found processes that belong to
+    /// none of them.
     fn plant_all(&mut self, saved: &adopt::Saved, mut found: Vec<adopt::Found>) {
         for tree in self.table.trees() {
             if self.is_away(&tree.id) {
@@ -119,8 +122,8 @@ impl Kernel {
         }
     }
 
-    /// What an earlier daemon started and the keeper kept. Each process gets a worker again, which also tells when it
-    /// has ended meanwhile; hooks that were running are killed.
+    /// Adopts the processes that an earlier daemon started. Each main process gets a worker, which also
+    /// reports an exit that happened in between. Hooks that were still running are killed.
     fn take_over(&mut self, saved: &mut adopt::Saved) -> Vec<adopt::Found> {
         let found = self.context.os.found();
         let last = found.iter().map(|found| found.generation).max().unwrap_or(0);
@@ -137,7 +140,7 @@ impl Kernel {
             }
             let saved = memory.get(&*path);
             if ended.is_some() && saved.is_some_and(|saved| knows_the_end(saved, generation)) {
-                // It was written down, and the keeper not told any more.
+                // The exit is in the state log, but the earlier daemon died before acknowledging it.
                 self.context.os.dismiss(&path, generation);
                 continue;
             }
@@ -148,7 +151,8 @@ impl Kernel {
             let state = child.map(|child| child.state);
             mains.push(self.take_over_one((path.to_string(), Gen(generation), pid), key, state));
         }
-        // A lazy service without a process has nothing that could be found.
+        // A lazy service that is only listening has no process to find, so it is restored from the saved
+        // state.
         let running: HashSet<String> = mains.iter().map(|found| found.path.clone()).collect();
         for (path, saved) in memory {
             let is_up =
@@ -171,7 +175,7 @@ impl Kernel {
         mains
     }
 
-    /// Whoever is down had last words, and they are what a person asks for.
+    /// Reopens the output of services that are down, so that an operator can still read their last lines.
     fn find_last_lines(&mut self, saved: &adopt::Saved) {
         for path in saved.paths.iter().map(|saved| &*saved.path) {
             if !self.children.contains_key(path)
@@ -191,7 +195,7 @@ impl Kernel {
     ) -> adopt::Found {
         let planned = key.or_else(|| self.table.find(&path));
         let plan = planned.and_then(|key| self.table.worker(key)).map(|entry| entry.plan.whole());
-        // What runs something else than is planned now is what the engine restarts.
+        // The engine restarts a service whose key differs from the planned one.
         let former = self.applied.load().former(&path, generation.0, plan.as_ref());
         let former = former.map(|plan| self.table.former(plan));
         let mut fate = Fate::Ready;
@@ -213,14 +217,14 @@ impl Kernel {
         adopt::Found { path, generation, key: former, fate }
     }
 
-    /// Stops a process that stands in no plan.
+    /// Stops a process that is in no plan: with SIGTERM, and with SIGKILL after a timeout.
     fn evict(&self, path: &str, generation: Gen) {
         let (path, generation, os) = (path.to_owned(), generation.0, self.context.os.clone());
         let (tell, mut gone) = oneshot::channel();
         let mut tell = Some(tell);
         let sink = move |event| {
             if let (ProcessEvent::Emptied, Some(tell)) = (event, tell.take()) {
-                // The task below waits for it as long as there is a runtime.
+                // The task below holds the receiver for as long as the runtime exists.
                 let _ = tell.send(());
             }
         };
@@ -235,14 +239,14 @@ impl Kernel {
         tokio::spawn(async move {
             if tokio::time::timeout(within, &mut gone).await.is_err() {
                 os.kill(&path, generation);
-                // Whatever comes of it, there is nothing else to be done.
+                // There is nothing more to do, whatever the result.
                 let _ = gone.await;
             }
             os.forget_generation(&path, generation);
         });
     }
 
-    /// A turn has panicked. An error ends the actor.
+    /// Recovers from a panic in a turn. After too many panics, it returns an error, which stops the actor.
     pub(super) fn survive(&mut self, mut panic: Box<dyn Any + Send>) -> Result<(), ActorProcessingErr> {
         loop {
             let why = text_of(&*panic);
@@ -278,7 +282,7 @@ impl Kernel {
         self.record.fact(FactLine::note(clock::wall(), 0, &path, generation.0, "kernel_failed", text));
     }
 
-    /// A new engine, from what was kept before the event that it panicked at.
+    /// Builds a new engine from the state that was saved before the input that caused the panic.
     fn rebuild(&mut self) {
         self.save_committed();
         let remembered = self.journal.read_back();
@@ -292,7 +296,7 @@ impl Kernel {
         self.monitor = HealthMonitor::default();
         self.live.values_mut().for_each(|live| live.watched = None);
         (self.trees.running, self.trees.not_ready) = (Vec::new(), Vec::new());
-        // Whoever waits learns that the answer is lost.
+        // Dropping the channels tells the waiting clients that their replies are lost.
         self.requests.waiting.clear();
         self.requests.asking = None;
         for generation in std::mem::take(&mut self.gone) {
@@ -308,13 +312,13 @@ impl Kernel {
         self.engine.reserve_incidents(Incident(self.record.last_incident()));
         let found = |(&generation, live): (&Gen, &super::Live)| {
             let (path, fate) = (live.worker.child.path.to_string(), live.worker.fate());
-            // Instances have new keys now.
+            // Restoring the state has given the instances new keys.
             let key = (!path.contains('#')).then_some(live.key);
             adopt::Found { path, generation, key, fate }
         };
         let found = self.live.iter().map(found).collect();
         self.plant_all(&saved, found);
-        // Should it not be possible to write it anew, the old one goes on.
+        // Append first, so that the old file is up to date if the rewrite fails.
         self.keep();
         self.save_everything();
         let me = self.context.actor.clone();
@@ -323,8 +327,9 @@ impl Kernel {
     }
 }
 
-/// A generation that the journal has not heard of was started when the disk was full. Nothing that was decided about the one
-/// before is about it, and whoever started it took back a stop or a parking, there and above: else it would be stopped.
+/// Keeps running the generations that are missing from the state log because they started while the disk was
+/// full. The saved state of their predecessors is dropped. So is a saved stop or parking at or above them,
+/// which their start must have lifted.
 fn want_what_was_started_later<'a>(saved: &mut adopt::Saved, found: impl Iterator<Item = (&'a str, u64)>) {
     let last = saved.last_generation.0;
     let later: HashSet<&str> =
@@ -340,7 +345,7 @@ fn want_what_was_started_later<'a>(saved: &mut adopt::Saved, found: impl Iterato
     }
 }
 
-/// Whether the end of this generation was looked at when that was saved.
+/// Returns whether the saved state already accounts for the exit of this generation.
 fn knows_the_end(saved: &adopt::SavedPath, generation: u64) -> bool {
     let state = saved.child.as_ref().map(|child| child.state);
     let runs =
@@ -348,7 +353,8 @@ fn knows_the_end(saved: &adopt::SavedPath, generation: u64) -> bool {
     saved.generation.0 > generation || (saved.generation.0 == generation && !runs)
 }
 
-/// For tests of the whole program; a release has nothing of it.
+/// Panics on a request for the path in `WOODWARD_DEBUG_PANIC`, for integration tests. It does nothing in a
+/// release build.
 pub(super) fn fail_on_purpose(path: &str) {
     #[cfg(debug_assertions)]
     if std::env::var("WOODWARD_DEBUG_PANIC").is_ok_and(|at| at == path) {

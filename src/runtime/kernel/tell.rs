@@ -1,4 +1,5 @@
-//! What the kernel tells: facts for the record, rows for the view.
+//! The dispatcher's output: it turns the engine's facts into recorded events, and its rows into the published
+//! view.
 
 use std::sync::Arc;
 
@@ -16,16 +17,16 @@ use crate::record::kinds::FactKind;
 use crate::runtime::running_plan::RunningPlan;
 use crate::secrets::hide;
 
-/// A fact that is still to be put into words, and when it happened.
+/// A fact from the engine that has not been formatted yet, with the time at which it happened.
 pub(super) struct Untold {
     fact: Fact,
-    /// Milliseconds since 1970.
+    /// The wall-clock time, in milliseconds since the Unix epoch.
     at: u64,
     now: Time,
 }
 
-/// What a generation had left behind was killed. After a good end that is most likely a daemon, and whoever runs it will
-/// look for it.
+/// Returns the event for processes that were killed after the main process exited. After a successful exit,
+/// the service most likely daemonized, so the event explains that.
 fn leftovers(fact: &Fact, line: &FactLine, who: &str) -> FactLine {
     let (at, incident, path, generation) = (line.at, line.incident, &line.path, line.generation);
     let normal = matches!(
@@ -51,13 +52,14 @@ fn is_unexpected_exit(what: What) -> bool {
     )
 }
 
-/// What nobody is shown of the tree that `path` is in.
+/// Returns the secrets to mask for the tree that contains `path`.
 pub(super) fn secrets<'a>(plans: &'a [Arc<RunningPlan>], path: &str) -> &'a [String] {
     plans.iter().find(|plan| is_within(path, &plan.tree.id)).map_or(&[], |plan| &plan.secrets)
 }
 
 impl Kernel {
-    /// A fact happens now. If a start is behind it, that goes out first: words take longer than the decision.
+    /// Queues a fact for recording. Formatting is slower than deciding, so a start that follows it is sent
+    /// first.
     pub(super) fn tell_later(&mut self, fact: Fact) {
         if fact.what == What::Starting {
             self.starting = Some((fact.generation, fact.incident));
@@ -65,14 +67,14 @@ impl Kernel {
         self.untold.push(Untold { fact, at: clock::wall(), now: clock::now() });
     }
 
-    /// Records the facts that have waited, in their order.
+    /// Records the queued facts in order.
     pub(super) fn take_down_untold(&mut self) {
         let mut untold = std::mem::take(&mut self.untold);
         untold.drain(..).for_each(|untold| self.take_down(&untold));
         self.untold = untold;
     }
 
-    /// Records a fact, with all that is known here besides.
+    /// Records a fact as an event, with the details that only the dispatcher knows.
     fn take_down(&mut self, Untold { fact, at, now }: &Untold) {
         let left_behind = match fact.what {
             What::Ended { .. } | What::StartFailed { .. } => {
@@ -130,7 +132,7 @@ impl Kernel {
             line = line.wanted_by(who);
         }
         if fact.what == What::Ready {
-            // It says what was asked.
+            // The text names the probe, which may contain a secret.
             line.text = hide(secrets, &line.text);
         }
         if let Some(child) = live.map(|live| &live.worker.child) {
