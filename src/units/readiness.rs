@@ -1,20 +1,23 @@
-//! Readiness and health of a worker in the words of systemd.
+//! Expresses a worker's readiness probe and health check in its unit.
 //!
-//! | the tree | the unit |
+//! | in the tree | in the unit |
 //! |---|---|
-//! | no condition | `Type=exec`; `settle` is a `sleep` behind it |
-//! | `notify` | `Type=notify`; `settle` is a `sleep` behind it |
-//! | `tcp`, `unix`, `http`, `exec`, `corbaloc` | `Type=exec`, and `ExecStartPost=woodward ready --tcp ...` |
-//! | `log`, `fd`, `file` | `Type=notify`, and `ExecStart=woodward ready --log ... -- COMMAND`: needs the process's own descriptors, or what was there before it |
+//! | no probe | `Type=exec`, followed by a `sleep` for `settle` |
+//! | `notify` | `Type=notify`, followed by a `sleep` for `settle` |
+//! | `tcp`, `unix`, `http`, `exec`, `corbaloc` | `Type=exec` and `ExecStartPost=woodward ready --tcp ...` |
+//! | `log`, `fd`, `file` | `Type=notify` and `ExecStart=woodward ready --log ... -- COMMAND` |
 //! | a one-shot | `Type=oneshot` |
-//! | `health.watchdog` | `WatchdogSec=`; if it shall begin later than the main process, by `woodward ready` |
-//! | `health`, all others | `woodward ready` stays behind after readiness, asks, and speaks the watchdog's language |
+//! | `health.watchdog` | `WatchdogSec=`, or `woodward ready` if it must begin later than the main process |
+//! | other health checks | `woodward ready` keeps running the check, and reports through systemd's watchdog |
 //!
-//! `within` is `TimeoutStartSec=`; where `woodward ready` asks, it minds `within` itself and says why it was in vain,
-//! and systemd's time is a second longer. A hung process is asked to stop by the stop signal, and killed after
-//! `health.shutdown`.
+//! `log`, `fd` and `file` wrap the command because they need its descriptors, or the state of a file before
+//! it starts.
 //!
-//! The order of `ExecStartPost=` is: condition, `after_ready`, health.
+//! `within` becomes `TimeoutStartSec=`. When `woodward ready` polls, it enforces `within` itself so that it
+//! can report why the probe failed, and systemd's timeout is one second longer. A hung process receives the
+//! stop signal, and is killed after `health.shutdown`.
+//!
+//! The `ExecStartPost=` lines run in this order: readiness probe, `after_ready`, health check.
 
 use std::time::Duration;
 
@@ -24,12 +27,12 @@ use super::{Deviates, Deviation, Options, Section, Unit, escape};
 use crate::plan::{Check, Health, Probe, WorkerPlan};
 use crate::tree::{self, units};
 
-/// Longer than `within`, so that who asks can still say why it was in vain.
+/// The margin added to `within`, so that `woodward ready` can report a failed probe before systemd times out.
 const EXTRA_TIME: Duration = Duration::from_secs(1);
 
-/// Writes `Type=`, the condition, its times and the checks of a worker into its unit.
+/// Adds `Type=`, the readiness probe, its timeouts and the health check to a worker's unit.
 ///
-/// Lines of `after_ready` that are there already stay behind the condition and in front of the checks.
+/// Existing `after_ready` lines stay after the probe and before the health check.
 pub fn lines(
     unit: &mut Unit,
     plan: &WorkerPlan,
@@ -95,7 +98,7 @@ pub fn lines(
             deviation: Deviation::TimePerCommand,
             path: plan.path.clone(),
             text: format!(
-                "each start command has its own timeout of {}",
+                "the start timeout ({}) applies to the command and to each start hook separately, not to their total",
                 worker.ready.within.map_or("no limit".to_owned(), units::show)
             ),
         });
@@ -104,11 +107,11 @@ pub fn lines(
     health(unit, plan, child, form, options, deviates);
 }
 
-/// The variable by which checks know the units that a worker relies on.
+/// The environment variable that tells the health check which units the worker relies on.
 pub const RELIES_ON: &str = "WOODWARD_RELIES_ON";
 
-/// Writes on which `units`, a list, a worker relies, if anybody checks it: as long as one of them is not up the worker
-/// is not judged.
+/// Adds the space-separated `units` that a worker relies on, if it has a polling health check. The check is
+/// paused while one of them is not up.
 pub fn relies(unit: &mut Unit, plan: &WorkerPlan, units: &str) {
     if asks(plan).is_some() && !units.is_empty() {
         let value = escape::word(&format!("{RELIES_ON}={units}"));
@@ -117,8 +120,8 @@ pub fn relies(unit: &mut Unit, plan: &WorkerPlan, units: &str) {
     }
 }
 
-/// The command of a worker as its unit executes it: itself, or behind `woodward ready ... --` where its own
-/// descriptors, or what was there before it, have to be seen.
+/// Returns the command that the unit executes. It is wrapped in `woodward ready ... --` if the probe needs
+/// the process's descriptors, or the state before it starts.
 pub fn wrap(plan: &WorkerPlan, child: &spec::Child, options: &Options, command: &[String]) -> Vec<String> {
     let Kind::Worker(worker) = &child.kind else { return command.to_vec() };
     let form = Form::of(plan);
@@ -137,14 +140,14 @@ pub fn wrap(plan: &WorkerPlan, child: &spec::Child, options: &Options, command: 
     words
 }
 
-/// Who finds out that a worker is ready.
+/// How a worker's readiness is detected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Form {
-    /// systemd itself: the service tells, or there is no condition.
+    /// By systemd itself: the service notifies it, or there is no probe.
     Told,
-    /// `woodward ready` behind the start.
+    /// By `woodward ready`, which polls in `ExecStartPost=`.
     Asked,
-    /// `woodward ready` around the command.
+    /// By `woodward ready`, which wraps the command.
     Wrapped,
 }
 
@@ -160,13 +163,13 @@ impl Form {
     }
 }
 
-/// The checks that somebody has to make.
+/// Returns the health check if it has to be polled, which is any check but a watchdog.
 fn asks(plan: &WorkerPlan) -> Option<&Health> {
     plan.health.as_ref().filter(|health| !matches!(health.check, Check::Watchdog(_)))
 }
 
-/// The health that `woodward ready` minds: all that has to be asked, and a watchdog that does not begin with the main
-/// process.
+/// Returns the health check if `woodward ready` has to run it: a polled check, or a watchdog that begins
+/// later than the main process.
 fn helper(plan: &WorkerPlan, form: Form) -> Option<&Health> {
     let at_once = form == Form::Told && plan.after_ready.is_empty();
     let by_systemd = |health: &Health| {
@@ -175,7 +178,7 @@ fn helper(plan: &WorkerPlan, form: Form) -> Option<&Health> {
     plan.health.as_ref().filter(|health| !by_systemd(health))
 }
 
-/// `ExecStartPost=` of the condition and of `settle`, in front of those of `after_ready`.
+/// Adds the `ExecStartPost=` lines for the readiness probe and for `settle`, before those of `after_ready`.
 fn condition(unit: &mut Unit, plan: &WorkerPlan, worker: &spec::Worker, form: Form, options: &Options) {
     let mut posts = Vec::new();
     match form {
@@ -217,7 +220,7 @@ fn condition(unit: &mut Unit, plan: &WorkerPlan, worker: &spec::Worker, form: Fo
     }
 }
 
-/// Checks, and what becomes of a process that fails them.
+/// Adds the health check, and the lines that stop an unhealthy service.
 fn health(
     unit: &mut Unit,
     plan: &WorkerPlan,
@@ -248,7 +251,7 @@ fn health(
             if form == Form::Wrapped {
                 deviate(
                     Deviation::ReadyByItsOwnWord,
-                    "READY=1 from the service makes it ready, regardless of `ready`",
+                    "the service counts as ready as soon as it sends READY=1, even if its `ready` probe has not succeeded",
                 );
             }
         }
@@ -282,7 +285,7 @@ fn health(
     }
 }
 
-/// A time, or none.
+/// Adds a timeout line. `None` becomes `infinity`.
 fn time(
     unit: &mut Unit,
     key: &'static str,
@@ -294,13 +297,13 @@ fn time(
     unit.set(Section::Service, key, value, tree_key, rule);
 }
 
-/// `woodward ready`.
+/// Returns the first words of a `woodward ready` command.
 fn ready(options: &Options) -> Vec<String> {
     vec![options.program.display().to_string(), "ready".to_owned()]
 }
 
-/// Names the variables of an `environment_file` whose values stand in these words of `woodward ready`, which shows to nobody
-/// what is in them; where the name says so it knows that itself.
+/// Adds `--secret=NAME` for each `environment_file` variable whose value appears in these arguments, so that
+/// `woodward ready` masks it. Variables with a secret-looking name are masked anyway.
 fn hide(plan: &WorkerPlan, words: &mut Vec<String>) {
     let is_in = |value: &str| !value.is_empty() && words.iter().any(|word| word.contains(value));
     let secret = plan.environment.iter().filter(|(name, value)| {
@@ -317,7 +320,8 @@ fn settle(worker: &spec::Worker) -> Vec<String> {
     }
 }
 
-/// The words for a probe; `of` stands in front of each name: empty or `health-`.
+/// Returns the `woodward ready` arguments for a probe. `of` is the prefix of each option name: empty or
+/// `health-`.
 fn asking(of: &str, probe: &Probe) -> Vec<String> {
     let one = |name: &str, value: String| vec![format!("--{of}{name}={value}")];
     match probe {
@@ -350,13 +354,13 @@ fn asking(of: &str, probe: &Probe) -> Vec<String> {
     }
 }
 
-/// A command with a `;` of its own, which would end it, for a shell.
+/// Quotes a command as a shell script. This is needed if it contains a lone `;`, which would end `--exec`.
 fn shell(command: &[String]) -> String {
     let quoted = command.iter().map(|word| format!("'{}'", word.replace('\'', "'\\''")));
     quoted.collect::<Vec<_>>().join(" ")
 }
 
-/// The words for checks.
+/// Returns the `woodward ready` arguments for a health check.
 fn checks(health: &Health) -> Vec<String> {
     let mut words = match &health.check {
         Check::Probe(probe) => asking("health-", probe),
@@ -387,7 +391,7 @@ mod tests {
     use super::*;
     use crate::tree;
 
-    /// The lines of a worker with these keys, and the names of what deviates.
+    /// Returns the lines generated for a worker with these keys, and the names of its deviations.
     fn written(keys: &str) -> (Vec<String>, Vec<&'static str>) {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("t.toml");

@@ -1,21 +1,21 @@
-//! What no unit file can hold: asked once, of every line there is, whoever has written it.
+//! Rejects renderings that unit files cannot express. All lines are checked here, in one place.
 
 use std::collections::HashMap;
 
 use super::{Error, Rendering, escape};
 use crate::diagnostic::encoding;
 
-/// Longest line systemd reads: `LONG_LINE_MAX`.
+/// The longest line that systemd reads (`LONG_LINE_MAX`).
 const MAX_LINE: usize = 1 << 20;
-/// Longest name of a unit: `UNIT_NAME_MAX`.
+/// The longest unit name (`UNIT_NAME_MAX`).
 const MAX_NAME: usize = 255;
 
-/// Refuses what cannot be written: NUL, a newline where no escape gives one, blanks around a path, lines of 1 MiB, names
-/// beyond 255 bytes, two units of one name.
+/// Fails if a rendering cannot be written: a NUL, an unescaped line break, leading or trailing whitespace, a
+/// line of 1 MiB, a name over 255 bytes, or two units with the same name.
 pub fn refuse(rendering: &Rendering) -> Result<(), Error> {
     let mut names: HashMap<&str, &str> = HashMap::new();
     for unit in &rendering.units {
-        // `web` with a socket `admin`, and `web-admin` with one of its own: the later file would take the other's place.
+        // For example, the socket `admin` of `web` collides with the socket of `web-admin`.
         if let Some(other) = names.insert(&unit.name, &unit.path) {
             let text = format!("{} is also the name of a unit of {other}", unit.name);
             return Err(Error::Impossible { path: unit.path.clone(), text });
@@ -36,7 +36,7 @@ pub fn refuse(rendering: &Rendering) -> Result<(), Error> {
 }
 
 fn fault(key: &str, value: &str) -> Option<&'static str> {
-    // A blank at the end protects a backslash in front of it.
+    // A trailing space is allowed if it protects a backslash.
     let padded = value.ends_with([' ', '\t']) && !value.ends_with("\\ ");
     if value.contains('\0') {
         Some("contains a NUL character")

@@ -1,23 +1,25 @@
-//! Releases of systemd, and which of its words each knows.
+//! systemd releases, and the keys that each one supports.
 
 use std::fmt::{self, Display};
 use std::str::FromStr;
 
-/// A release of systemd: `252`.
+/// A systemd release number, such as `252`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Release(pub u32);
 
 impl Release {
-    /// The oldest that is rendered for: Debian 12. Older ones lack `Upholds=` (249), `ExitType=` (250) and others.
+    /// The oldest supported release, that of Debian 12. Older ones may lack `Upholds=` (249), `ExitType=`
+    /// (250) and other keys.
     pub const OLDEST: Release = Release(252);
 
-    /// Whether this release knows a key; a key that is not listed here is older than [`Release::OLDEST`].
+    /// Returns whether this release supports a key. Keys that are not in the table predate
+    /// [`Release::OLDEST`].
     pub fn knows(self, key: &str) -> bool {
         SINCE.iter().find(|(known, _)| *known == key).is_none_or(|(_, since)| self.0 >= *since)
     }
 }
 
-/// Keys younger than [`Release::OLDEST`] that are ever written, and the release that brought each.
+/// The generated keys that are newer than [`Release::OLDEST`], each with the release that introduced it.
 const SINCE: &[(&str, u32)] = &[
     ("RestartMode", 254),
     ("RestartSteps", 254),

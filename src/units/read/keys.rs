@@ -1,5 +1,7 @@
-//! The keys of systemd: which section of which kind of unit knows which, from which release on, and whose lines add up.
-//! The table is that of the manual: `make-keys` reads systemd.directives(7) and the pages it names.
+//! systemd's keys: the sections that accept each one, the release that introduced it, and whether its lines
+//! are cumulative.
+//!
+//! The `make-keys` script generates the table from systemd.directives(7) and the pages that it refers to.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -8,18 +10,18 @@ use super::super::release::Release;
 use super::text::Assignment;
 use crate::diagnostic::{Diagnostic, Severity, nearest};
 
-/// What the table says of a key.
+/// The table's entry for one key.
 #[derive(Clone, Copy, Debug)]
 struct Key {
-    /// The release that brought it; 0: older than the manuals remember.
+    /// The release that introduced the key, or 0 if the manual does not say.
     since: u32,
-    /// Each of its lines counts, not the last alone.
+    /// Whether every line with this key counts, and not only the last.
     adds_up: bool,
-    /// `boolean`, `time`, `signal`, `mode`, `number`, `path`; empty: something else.
+    /// The value type: `boolean`, `time`, `signal`, `mode`, `number`, `path`, or empty for any other.
     kind: &'static str,
 }
 
-/// The keys by group.
+/// The keys, by the group that the table lists them in.
 static GROUPS: LazyLock<HashMap<&'static str, HashMap<&'static str, Key>>> = LazyLock::new(|| {
     let mut groups: HashMap<&str, HashMap<&str, Key>> = HashMap::new();
     let mut group = "";
@@ -39,7 +41,7 @@ static GROUPS: LazyLock<HashMap<&'static str, HashMap<&'static str, Key>>> = Laz
 
 const TABLE: &str = include_str!("keys.txt");
 
-/// Endings of unit names with their own section, and the groups of keys that it knows.
+/// Each unit type suffix, with its own section and the key groups that the section accepts.
 const KINDS: &[(&str, &str, &[&str])] = &[
     ("service", "Service", &["Service", "exec", "kill", "cgroup"]),
     ("socket", "Socket", &["Socket", "exec", "kill", "cgroup"]),
@@ -54,22 +56,22 @@ const KINDS: &[(&str, &str, &[&str])] = &[
     ("device", "Device", &[]),
 ];
 
-/// `service`, `target` and the like: endings of names of units.
+/// Returns whether `ending` is a unit type, such as `service` or `target`.
 pub fn is_kind(ending: &str) -> bool {
     KINDS.iter().any(|(kind, ..)| *kind == ending)
 }
 
-/// The release that brought a key of a section; `None`: no release known here has it.
+/// Returns the release that introduced a key, or `None` if no known release has it.
 pub fn since(section: &str, key: &str) -> Option<Release> {
     find(section, key).map(|key| Release(key.since))
 }
 
-/// Each line of this key counts; of another one only the last does.
+/// Returns whether every line with this key counts, and not only the last.
 pub fn adds_up(section: &str, key: &str) -> bool {
     find(section, key).is_none_or(|key| key.adds_up)
 }
 
-/// What the value of a key is: `boolean`, `time`, `signal`, `mode`, `number`, `path`; empty: something else.
+/// Returns a key's value type: `boolean`, `time`, `signal`, `mode`, `number`, `path`, or empty for any other.
 pub fn kind(section: &str, key: &str) -> &'static str {
     find(section, key).map_or("", |key| key.kind)
 }
@@ -78,7 +80,7 @@ fn find(section: &str, key: &str) -> Option<Key> {
     groups(section).iter().find_map(|group| GROUPS.get(group)?.get(key)).copied()
 }
 
-/// Sections of a kind of unit that systemd reads.
+/// Returns the sections that systemd reads in a unit of this type.
 pub fn sections(kind: &str) -> Vec<&'static str> {
     let own = KINDS.iter().find(|(ending, ..)| *ending == kind).map(|(_, section, _)| *section);
     ["Unit"].into_iter().chain(own.filter(|own| !groups(own).is_empty())).chain(["Install"]).collect()
@@ -92,26 +94,26 @@ fn groups(section: &str) -> &'static [&'static str] {
     }
 }
 
-/// Keys of a section that a release knows.
+/// Returns the keys that a release accepts in a section.
 pub fn known(section: &str, release: Release) -> impl Iterator<Item = &'static str> + Clone {
     let groups = groups(section).iter().filter_map(|group| GROUPS.get(group));
     groups.flatten().filter(move |(_, key)| key.since <= release.0).map(|(key, _)| *key)
 }
 
-/// What is wrong with a key, if anything.
+/// A reason why systemd ignores a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wrong {
-    /// This kind of unit has no such section.
+    /// This type of unit has no such section.
     Section,
-    /// It belongs into another section.
+    /// The key belongs in this other section.
     Elsewhere(&'static str),
-    /// A younger release brought it.
+    /// The key was introduced in this later release.
     Younger(Release),
-    /// No release has it; perhaps this is meant.
+    /// No release has the key. Contains the closest known key, if any.
     Unknown(Option<&'static str>),
 }
 
-/// Looks a key up for a kind of unit (`service`) and a release.
+/// Returns why a release ignores an assignment in a unit of this type, or `None` if it accepts the key.
 pub fn wrong(kind: &str, assignment: &Assignment, release: Release) -> Option<Wrong> {
     let (section, key) = (&*assignment.section, &*assignment.key);
     if section.starts_with("X-") || key.starts_with("X-") {
@@ -137,7 +139,7 @@ fn since_in(section: &str, key: &str, release: Release) -> bool {
     since(section, key).is_some_and(|since| since <= release)
 }
 
-/// The same as a warning.
+/// Like [`wrong`], but returns a warning.
 pub fn check(kind: &str, assignment: &Assignment, release: Release) -> Option<Diagnostic> {
     let (section, key) = (&*assignment.section, &*assignment.key);
     let wrong = wrong(kind, assignment, release)?;

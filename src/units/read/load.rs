@@ -1,8 +1,8 @@
-//! Which files make a unit: the fragment, its template, its drop-ins, links; `systemd.unit(5)`.
+//! Loads a unit from its file or template, its drop-ins and its links, as described in `systemd.unit(5)`.
 //!
-//! Drop-ins of all directories (`NAME.d`, the template's, `prefix-.service.d`, `service.d`) are read in the order of
-//! their *file names*; of two with one file name the one in the more special directory counts. The directories of the
-//! search path come first to last, as systemd searches them.
+//! Drop-ins from all directories (`NAME.d`, the template's, `prefix-.service.d`, `service.d`) are read in the
+//! order of their *file names*. If two have the same file name, the one in the more specific directory wins.
+//! The search path is ordered by priority, highest first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,64 +13,66 @@ use super::specifiers::Name;
 use super::text::{self, Assignment};
 use crate::diagnostic::{Diagnostic, Severity};
 
-/// Directories of unit files.
+/// The contents of the unit directories, held in memory.
 #[derive(Clone, Debug, Default)]
 pub struct SearchPath {
     directories: Vec<Directory>,
-    /// By the name they lead to: links beside units, each with its directory.
+    /// The alias and mask links, by target name. Each is a directory index and the link's name.
     links: BTreeMap<String, Vec<(usize, String)>>,
 }
 
-/// One of them.
+/// One directory of the search path.
 #[derive(Clone, Debug)]
 struct Directory {
     path: String,
-    /// By name: `a.service`, `a.service.d/10-x.conf`, `a.target.wants/b.service`.
+    /// The entries by relative path, such as `a.service`, `a.service.d/10-x.conf` or
+    /// `a.target.wants/b.service`.
     files: BTreeMap<String, Entry>,
 }
 
-/// What lies there.
+/// An entry in a unit directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Entry {
-    /// A file.
+    /// A file, with its contents.
     Text(Arc<[u8]>),
-    /// A link to another unit (its name), or to `/dev/null`.
+    /// A symbolic link to another unit (by name) or to `/dev/null`.
     Link(String),
 }
 
-/// A unit with everything that belongs to it.
+/// A unit merged with its drop-ins and links.
 #[derive(Clone, Debug, Default)]
 pub struct Loaded {
-    /// Its name; an alias leads to the name of the file.
+    /// The unit's real name, with any alias resolved.
     pub name: Name,
-    /// Other names.
+    /// The unit's other names.
     pub aliases: Vec<String>,
-    /// Files it was read from, the fragment first.
+    /// The files that were read, the main unit file first.
     pub files: Vec<String>,
-    /// In the order in which systemd reads them.
+    /// The assignments, in the order in which systemd reads them.
     pub assignments: Vec<Assignment>,
-    /// Links in `.wants`, `.requires` and `.upholds`: the key that they stand for, and the other unit.
+    /// The links in `.wants`, `.requires` and `.upholds`, each as the equivalent key and the other unit's
+    /// name.
     pub links: Vec<(&'static str, String)>,
-    /// It is a link to `/dev/null` or an empty file.
+    /// Whether the unit file is empty or a link to `/dev/null`.
     pub masked: bool,
-    /// What was ignored while reading.
+    /// Diagnostics for the lines that were ignored.
     pub diagnostics: Vec<Diagnostic>,
-    /// A file of it was refused.
+    /// Whether systemd would reject one of the files.
     pub refused: bool,
 }
 
-/// Its name in version 0.1.
+/// The name of this type in version 0.1.
 #[doc(hidden)]
 pub use SearchPath as Shelf;
 
 impl SearchPath {
-    /// A directory behind those there are; its place, for [`SearchPath::put`].
+    /// Appends a directory with the lowest priority, and returns its index for [`SearchPath::put`].
     pub fn directory(&mut self, path: impl Into<String>) -> usize {
         self.directories.push(Directory { path: path.into(), files: BTreeMap::new() });
         self.directories.len() - 1
     }
 
-    /// Puts a file or link into a directory.
+    /// Adds a file or link to a directory.
     pub fn put(&mut self, directory: usize, name: impl Into<String>, entry: Entry) {
         let name = name.into();
         if let Entry::Link(target) = &entry
@@ -81,19 +83,19 @@ impl SearchPath {
         self.directories[directory].files.insert(name, entry);
     }
 
-    /// Names of all units in a directory.
+    /// Returns the names of the units in one directory.
     pub fn units(&self, directory: usize) -> impl Iterator<Item = &str> {
         let names = self.directories[directory].files.keys().map(String::as_str);
         names.filter(|name| !name.contains('/') && keys::is_kind(&Name::of(name).kind))
     }
 
-    /// Names of all units in all directories.
+    /// Returns the names of the units in all directories.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         let names: BTreeSet<&str> = (0..self.directories.len()).flat_map(|at| self.units(at)).collect();
         names.into_iter()
     }
 
-    /// Reads a unit; `None` if there is no file, link or drop-in for it.
+    /// Loads a unit. Returns `None` if it has no file, link or drop-in.
     pub fn load(&self, name: &str) -> Option<Loaded> {
         let mut unit = Loaded { name: Name::of(name), ..Loaded::default() };
         let mut looked_for = name.to_owned();
@@ -119,7 +121,7 @@ impl SearchPath {
         }
         let full = &unit.name.full;
         let links = self.links.get(full).into_iter().flatten().filter(|(directory, name)| {
-            // Something else may have been put there since.
+            // The link may have been replaced by a later `put`.
             let there = self.directories[*directory].files.get(name);
             matches!(there, Some(Entry::Link(target)) if file_name(target) == full)
         });
@@ -133,7 +135,7 @@ impl SearchPath {
         (unit.masked || !unit.files.is_empty()).then_some(unit)
     }
 
-    /// The file or link of a unit, or of its template.
+    /// Finds the file or link of a unit, or else that of its template.
     fn fragment(&self, name: &str) -> Option<(&str, String, &Entry)> {
         let template = Name::of(name).template();
         [Some(name.to_owned()), template].into_iter().flatten().find_map(|name| {
@@ -192,7 +194,8 @@ impl SearchPath {
     }
 }
 
-/// `foo@.service` seen from `bar@x.service` is `foo@x.service`; from `bar.service` it is `foo@bar.service`.
+/// Instantiates a template name as seen from the unit `from`. `foo@.service` becomes `foo@x.service` from
+/// `bar@x.service`, and `foo@bar.service` from `bar.service`.
 fn instance_of(name: &str, from: &Name) -> String {
     let instance = from.instance.as_deref().unwrap_or(&from.prefix);
     if Name::of(name).is_template() && !instance.is_empty() {
@@ -205,7 +208,8 @@ fn file_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
 
-/// Whose drop-ins a unit reads, the most special first: `a-b@i.service`, `a-.service`, `a-b@.service`.
+/// Returns the names whose drop-ins apply to a unit, most specific first: `a-b@i.service`, `a-.service`,
+/// `a-b@.service`.
 fn owners(name: &Name) -> Vec<String> {
     let mut found = vec![name.full.clone()];
     let stem = name.full.rsplit_once('.').map_or(&*name.full, |(stem, _)| stem);
@@ -226,23 +230,24 @@ impl Loaded {
         self.refused |= parsed.refused;
     }
 
-    /// All assignments of a key, in order.
+    /// Returns all assignments of a key, in order.
     pub fn all<'u>(&'u self, section: &'u str, key: &'u str) -> impl Iterator<Item = &'u Assignment> {
         self.assignments.iter().filter(move |a| a.section == section && a.key == key)
     }
 
-    /// The one that counts of a key with a single value; an empty one takes it back.
+    /// Returns the effective assignment of a single-valued key. An empty value resets the key, which gives
+    /// `None`.
     pub fn last(&self, section: &str, key: &str) -> Option<&Assignment> {
         let last = self.assignments.iter().rfind(|a| a.section == section && a.key == key);
         last.filter(|assignment| !assignment.value.is_empty())
     }
 
-    /// The same, as text with specifiers filled in; the default if there is none.
+    /// Returns a key's effective value with the name specifiers expanded, or `default` if it is not set.
     pub fn text(&self, section: &str, key: &str, default: &str) -> String {
         self.last(section, key).map_or_else(|| default.to_owned(), |a| self.name.expand(&a.value).0)
     }
 
-    /// Those that count of a key with many values: behind the last empty one.
+    /// Returns the effective assignments of a list key: those after the last empty one.
     pub fn many(&self, section: &str, key: &str) -> Vec<&Assignment> {
         let all: Vec<&Assignment> =
             self.assignments.iter().filter(|a| a.section == section && a.key == key).collect();
@@ -250,7 +255,8 @@ impl Loaded {
         all[from..].to_vec()
     }
 
-    /// Units named by a dependency, with where; specifiers are filled in. An empty value takes nothing back.
+    /// Returns the units named by a dependency key, with their locations and with specifiers expanded. An
+    /// empty value does not reset dependencies.
     pub fn units(&self, key: &str) -> Vec<(String, &Assignment, Word)> {
         let mut found = Vec::new();
         for assignment in self.assignments.iter().filter(|a| a.section == "Unit" && a.key == key) {
@@ -261,7 +267,7 @@ impl Loaded {
         found
     }
 
-    /// The words of a key, specifiers not filled in.
+    /// Returns the words of a key, with specifiers unexpanded.
     pub fn words(&self, section: &str, key: &str) -> Vec<(&Assignment, Word)> {
         let mut found = Vec::new();
         for assignment in self.many(section, key) {
@@ -271,7 +277,7 @@ impl Loaded {
         found
     }
 
-    /// The command lines of a key, specifiers not filled in.
+    /// Returns the command lines of a key, with specifiers unexpanded.
     pub fn commands(&self, section: &str, key: &str) -> Vec<(&Assignment, Command)> {
         let mut found = Vec::new();
         for assignment in self.many(section, key) {
@@ -282,14 +288,14 @@ impl Loaded {
         found
     }
 
-    /// Its program does nothing but sleep.
+    /// Returns whether the unit's main program is `sleep`.
     pub fn only_sleeps(&self) -> bool {
         self.commands("Service", "ExecStart")
             .first()
             .is_some_and(|(_, command)| command.program.ends_with("/sleep"))
     }
 
-    /// What is wrong inside values: quotes, escapes, words that systemd ignores.
+    /// Returns diagnostics for errors inside values: bad quotes, bad escapes and words that systemd ignores.
     pub fn problems(&self) -> Vec<Diagnostic> {
         let mut found = Vec::new();
         for assignment in &self.assignments {

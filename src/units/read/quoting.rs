@@ -1,5 +1,7 @@
-//! Values split into words: quotes, escapes, command lines, environments. `systemd.syntax(7)`, and where it is silent
-//! what systemd 252 does: a quote may open anywhere in a word, an unknown escape stays as it is.
+//! Splits values into words: quotes, escapes, command lines and environment assignments.
+//!
+//! The rules come from `systemd.syntax(7)` and, where it is silent, from systemd 252: a quote may open
+//! anywhere in a word, and an unknown escape is kept.
 
 use std::ops::Range;
 
@@ -8,58 +10,58 @@ use super::text::BLANKS;
 /// A word of a value, unquoted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Word {
-    /// Its text; bytes that are no UTF-8 (`\xff`) are replaced.
+    /// The unquoted text. Bytes that are not valid UTF-8 (`\xff`) are replaced.
     pub text: String,
-    /// The bytes of the value that it was written with.
+    /// The word's byte range in the value.
     pub range: Range<usize>,
 }
 
-/// Something wrong in a value.
+/// A syntax error in a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
-    /// The bytes of the value.
+    /// The byte range of the error in the value.
     pub range: Range<usize>,
-    /// What is wrong, in a sentence.
+    /// The description of the error.
     pub message: &'static str,
-    /// systemd ignores the rest of the value, of a command line the whole unit.
+    /// Whether systemd ignores the rest of the value or, for a command line, rejects the unit.
     pub fatal: bool,
 }
 
-/// What becomes of a backslash.
+/// How backslashes are treated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Escapes {
-    /// It begins an escape of C: `\n`, `\x20`, `\s` (a blank).
+    /// A backslash begins a C-style escape, such as `\n`, `\x20` or `\s` (a space).
     C,
-    /// It stays: names of units.
+    /// Backslashes are kept, as in unit names.
     Keep,
 }
 
 /// A command line of `Exec...=`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Command {
-    /// Characters in front of the program: `-`, `@`, `:`, `+`, `!`, `|`.
+    /// The prefix characters before the program: `-`, `@`, `:`, `+`, `!` or `|`.
     pub prefix: String,
-    /// The program.
+    /// The program to execute.
     pub program: String,
-    /// Arguments, the program's own name first.
+    /// The arguments, beginning with `argv[0]`.
     pub argv: Vec<Word>,
-    /// All bytes of the value that it was written with.
+    /// The command's byte range in the value.
     pub range: Range<usize>,
 }
 
 impl Command {
-    /// Its failure does not matter.
+    /// Returns whether a failure is ignored (the `-` prefix).
     pub fn may_fail(&self) -> bool {
         self.prefix.contains('-')
     }
 
-    /// Variables are filled in.
+    /// Returns whether variables are expanded, which the `:` prefix disables.
     pub fn expands(&self) -> bool {
         !self.prefix.contains(':')
     }
 }
 
-/// Splits a value at blanks.
+/// Splits a value into words at whitespace.
 pub fn split(value: &str, escapes: Escapes) -> (Vec<Word>, Vec<Problem>) {
     let mut splitter = Splitter { value, at: 0, escapes, problems: Vec::new() };
     let mut words = Vec::new();
@@ -69,7 +71,7 @@ pub fn split(value: &str, escapes: Escapes) -> (Vec<Word>, Vec<Problem>) {
     (words, splitter.problems)
 }
 
-/// The command lines of one value: a `;` between blanks separates them.
+/// Parses the command lines of one value. A lone `;` separates them.
 pub fn commands(value: &str) -> (Vec<Command>, Vec<Problem>) {
     let mut splitter = Splitter { value, at: 0, escapes: Escapes::C, problems: Vec::new() };
     let (mut commands, mut current): (Vec<Command>, Option<Command>) = (Vec::new(), None);
@@ -105,7 +107,7 @@ pub fn commands(value: &str) -> (Vec<Command>, Vec<Problem>) {
     (commands, splitter.problems)
 }
 
-/// The first word of a command: prefixes, then the program.
+/// Parses the first word of a command into its prefixes and its program.
 fn first(word: Word, problems: &mut Vec<Problem>) -> Command {
     let program = word.text.trim_start_matches(|c| "-@:+!|".contains(c));
     let prefix = word.text[..word.text.len() - program.len()].to_owned();
@@ -127,7 +129,7 @@ fn first(word: Word, problems: &mut Vec<Problem>) -> Command {
     Command { prefix, program, argv, range: word.range }
 }
 
-/// `NAME=value` of an environment; the problem if it is none.
+/// Splits a `NAME=value` word, or returns why it is not a valid assignment.
 pub fn variable(word: &Word) -> Result<(&str, &str), Problem> {
     let fail = |message| Problem { range: word.range.clone(), message, fatal: false };
     let (name, value) = word
@@ -141,20 +143,21 @@ pub fn variable(word: &Word) -> Result<(&str, &str), Problem> {
     Ok((name, value))
 }
 
-/// How a `$` in an argument is taken.
+/// The meaning of a `$` in an argument.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Dollar {
-    /// The whole word is `$NAME`: its value, split at blanks; no word if it is not set or empty.
+    /// The whole word is `$NAME`. It becomes the value split at whitespace, or no word if the value is unset
+    /// or empty.
     Words(String),
-    /// `${NAME}`: its value, in place.
+    /// `${NAME}`, which is replaced by the value in place.
     Value(String),
-    /// `$$`: a `$`.
+    /// `$$`, which is a literal `$`.
     Escaped,
-    /// Anything else, such as `a$NAME`: it stays as it is.
+    /// Any other `$`, as in `a$NAME`, which is left unchanged.
     Literal,
 }
 
-/// The dollars of an argument that is no program, with their bytes in its text.
+/// Returns the byte range and meaning of each `$` in an argument. This does not apply to the program itself.
 pub fn dollars(text: &str) -> Vec<(Range<usize>, Dollar)> {
     let rest = text.strip_prefix('$').filter(|rest| !rest.starts_with(['{', '$']));
     if let Some(name) = rest {
@@ -168,7 +171,7 @@ pub fn dollars(text: &str) -> Vec<(Range<usize>, Dollar)> {
             Some('$') => (2, Dollar::Escaped),
             Some('{') => match behind.find(['}', ':']).filter(|end| behind[*end..].starts_with('}')) {
                 Some(end) => (end + 2, Dollar::Value(behind[1..end].to_owned())),
-                // `${NAME:-default}` is a shell's: here it stays as it is.
+                // `${NAME:-default}` is shell syntax, which systemd leaves unchanged.
                 None => (1, Dollar::Literal),
             },
             _ => (1, Dollar::Literal),
@@ -179,8 +182,8 @@ pub fn dollars(text: &str) -> Vec<(Range<usize>, Dollar)> {
     found
 }
 
-/// What an argument becomes at a start: no word, one, or several. `value` tells what a variable is set to; its error is
-/// that nobody knows yet.
+/// Expands the variables in an argument, which may give zero, one or several words. `value` looks up a
+/// variable, and fails if its value is not known yet.
 pub fn filled<E>(text: &str, value: impl Fn(&str) -> Result<Option<String>, E>) -> Result<Vec<String>, E> {
     let (mut out, mut at) = (String::new(), 0);
     for (range, dollar) in dollars(text) {
@@ -199,8 +202,8 @@ pub fn filled<E>(text: &str, value: impl Fn(&str) -> Result<Option<String>, E>) 
     Ok(vec![out])
 }
 
-/// The words of a variable's value: quotes hold them together, a backslash takes the meaning of what follows, and a
-/// quote that is never closed ends with the value.
+/// Splits a variable's value into words. Quotes group words, a backslash escapes the next character, and an
+/// unclosed quote extends to the end.
 pub fn unquoted(value: &str) -> Vec<String> {
     let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
     let mut rest = value.chars();
@@ -233,7 +236,7 @@ impl Splitter<'_> {
         self.at += rest.len() - rest.trim_start_matches(BLANKS).len();
     }
 
-    /// `text` stands here as a word of its own.
+    /// Returns whether the next word is exactly `text`.
     fn lone(&self, text: &str) -> bool {
         self.value[self.at..]
             .strip_prefix(text)
@@ -268,7 +271,7 @@ impl Splitter<'_> {
         Some(Word { text: String::from_utf8_lossy(&text).into_owned(), range: start..self.at })
     }
 
-    /// An escape of C; one that is unknown stays as it is.
+    /// Reads a C-style escape. An unknown escape is kept unchanged.
     fn escape(&mut self, text: &mut Vec<u8>) -> Option<()> {
         let rest = &self.value[self.at + 1..];
         let number = |digits: usize, radix: u32, skip: usize| {

@@ -1,38 +1,39 @@
-//! `%i` and its like: what the name of a unit says. What the host says (`%H`, `%h`) is not known here.
+//! Expands the specifiers that come from a unit's name, such as `%i`. Host specifiers such as `%H` are only
+//! recognized here.
 
 use std::ops::Range;
 
 /// The parts of a unit's name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Name {
-    /// `acs-naming@2.service`.
+    /// The full name, such as `acs-naming@2.service`.
     pub full: String,
-    /// `acs-naming`.
+    /// The part before `@` or the type suffix, such as `acs-naming`.
     pub prefix: String,
-    /// `2`; `None`: no instance. Empty: a template.
+    /// The instance, such as `2`. It is empty for a template, and `None` for a name without `@`.
     pub instance: Option<String>,
-    /// `service`.
+    /// The unit type, such as `service`.
     pub kind: String,
 }
 
-/// A `%` in a value.
+/// The meaning of a `%` in a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Percent {
-    /// Filled in.
+    /// A specifier that was expanded from the unit's name.
     Known,
-    /// `%%`.
+    /// `%%`, which is a literal `%`.
     Escaped,
-    /// Known when the unit is loaded on its host: `%H`.
+    /// A specifier such as `%H`, whose value is known only on the host that loads the unit.
     Host(char),
-    /// No specifier: it stays as it is.
+    /// Not a specifier. It is left unchanged.
     Unknown(char),
 }
 
-/// Specifiers that systemd 252 knows besides those that are filled in here.
+/// The other specifiers that systemd 252 knows, which depend on the host.
 const HOSTS: &str = "abBACdDEfgGhHIJkKlLmMoqrRsSTtuUvVwWyYc";
 
 impl Name {
-    /// Takes a name apart.
+    /// Splits a unit name into its parts.
     pub fn of(full: &str) -> Name {
         let (stem, kind) = full.rsplit_once('.').unwrap_or((full, ""));
         let (prefix, instance) = match stem.split_once('@') {
@@ -42,17 +43,17 @@ impl Name {
         Name { full: full.to_owned(), prefix: prefix.to_owned(), instance, kind: kind.to_owned() }
     }
 
-    /// It has an `@` and nothing behind it: it cannot be started.
+    /// Returns whether this is a template, which has an `@` but no instance and cannot be started.
     pub fn is_template(&self) -> bool {
         self.instance.as_deref() == Some("")
     }
 
-    /// The template of an instance: `acs-naming@.service`.
+    /// Returns the name of an instance's template, such as `acs-naming@.service`.
     pub fn template(&self) -> Option<String> {
         self.instance.as_deref().filter(|i| !i.is_empty()).map(|_| format!("{}@.{}", self.prefix, self.kind))
     }
 
-    /// Fills in what the name says. Also the bytes of every `%` and what it is.
+    /// Expands the name specifiers in `text`. Also returns the byte range and meaning of every `%`.
     pub fn expand(&self, text: &str) -> (String, Vec<(Range<usize>, Percent)>) {
         let (mut out, mut found, mut at) = (String::new(), Vec::new(), 0);
         while let Some(percent) = text[at..].find('%').map(|offset| at + offset) {
@@ -97,7 +98,7 @@ impl Name {
     }
 }
 
-/// `systemd-escape --unescape`: `-` is `/`, `\x2d` is `-`.
+/// Reverses `systemd-escape`: `-` becomes `/`, and `\x2d` becomes `-`.
 pub fn unescape(text: &str) -> String {
     let (mut out, mut rest) = (Vec::new(), text);
     while let Some(c) = rest.chars().next() {

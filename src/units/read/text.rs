@@ -1,55 +1,56 @@
-//! From the bytes of a unit file to its assignments, each character of a value with its place.
+//! Parses a unit file into assignments, keeping the source position of every character of a value.
 //!
-//! A line that ends in a backslash goes on in the next one: the backslash becomes a blank, blanks in front of the next
-//! line are left out, and comments in between are skipped. What systemd ignores with a warning is a warning here; what
-//! makes it refuse the whole file is an error.
+//! A line that ends in a backslash continues on the next line. The backslash becomes a space, the next line's
+//! leading whitespace is dropped, and comments in between are skipped.
+//!
+//! Lines that systemd ignores produce warnings. Lines that make it reject the whole file produce errors.
 
 use std::ops::Range;
 use std::sync::Arc;
 
 use crate::diagnostic::{Diagnostic, Place, Severity};
 
-/// Blanks, for systemd.
+/// The characters that systemd treats as whitespace.
 pub const BLANKS: [char; 4] = [' ', '\t', '\n', '\r'];
 
-/// A file, for places in it.
+/// A source file, kept so that diagnostics can quote it.
 #[derive(Debug, PartialEq, Eq)]
 pub struct File {
-    /// As it is shown to people.
+    /// The file name shown in diagnostics.
     pub name: String,
-    /// Its text; what is not UTF-8 is replaced.
+    /// The lines of the file, with invalid UTF-8 replaced.
     lines: Vec<String>,
 }
 
-/// `Key=value` in a section.
+/// A `Key=value` line in a section.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Assignment {
-    /// In which file.
+    /// The file that contains the assignment.
     pub file: Arc<File>,
-    /// `Service`.
+    /// The section name, such as `Service`.
     pub section: String,
-    /// `ExecStart`.
+    /// The key, such as `ExecStart`.
     pub key: String,
-    /// Continuation lines joined, no blanks around it.
+    /// The value, trimmed and with continuation lines joined.
     pub value: String,
-    /// Where the key stands: line and column, from 1.
+    /// The line and column of the key, from 1.
     pub key_at: (u32, u32),
-    /// From this byte of the value on, its characters stand at this line and column.
+    /// The byte offset, line and column at which each physical line's part of the value begins.
     pieces: Vec<(usize, u32, u32)>,
 }
 
-/// What a file says.
+/// The result of parsing a unit file.
 #[derive(Clone, Debug, Default)]
 pub struct Parsed {
-    /// In the order of the file.
+    /// The assignments, in file order.
     pub assignments: Vec<Assignment>,
-    /// What systemd ignores or refuses.
+    /// Diagnostics for the lines that systemd ignores or rejects.
     pub diagnostics: Vec<Diagnostic>,
-    /// systemd refuses the file.
+    /// Whether systemd rejects the whole file.
     pub refused: bool,
 }
 
-/// A line with its continuations: text, and from which byte on it stands where.
+/// A line joined with its continuation lines, and the source position of each part.
 #[derive(Default)]
 struct Logical {
     text: String,
@@ -58,7 +59,8 @@ struct Logical {
 }
 
 impl File {
-    /// A diagnostic about a piece of a line: line and column from 1, width in characters.
+    /// Builds a diagnostic for part of a line. `line` and `column` count from 1, and `width` is in
+    /// characters.
     pub fn diagnostic(
         &self,
         severity: Severity,
@@ -80,19 +82,19 @@ impl File {
 }
 
 impl Assignment {
-    /// Where a byte of the value stands.
+    /// Returns the source position of a byte of the value.
     pub fn place(&self, at: usize) -> Place {
         let (line, column) = self.line_and_column(at);
         Place { file: self.file.name.clone(), line, column }
     }
 
-    /// A diagnostic about the key.
+    /// Builds a diagnostic that points at the key.
     pub fn at_key(&self, severity: Severity, message: impl Into<String>) -> Diagnostic {
         let (line, column) = self.key_at;
         self.file.diagnostic(severity, line, column, self.key.chars().count(), message)
     }
 
-    /// A diagnostic about some bytes of the value.
+    /// Builds a diagnostic that points at a byte range of the value.
     pub fn at_value(
         &self,
         severity: Severity,
@@ -104,7 +106,7 @@ impl Assignment {
         self.file.diagnostic(severity, line, column, width, message)
     }
 
-    /// A diagnostic about the whole value; about the key if there is none.
+    /// Builds a diagnostic that points at the whole value, or at the key if the value is empty.
     pub fn whole(&self, severity: Severity, message: impl Into<String>) -> Diagnostic {
         match self.value.len() {
             0 => self.at_key(severity, message),
@@ -112,7 +114,7 @@ impl Assignment {
         }
     }
 
-    /// The assignment without a file, for units that were never written.
+    /// Creates an assignment that does not come from a file.
     pub fn made(name: &str, section: &str, key: &str, value: &str) -> Assignment {
         let lines = vec![format!("{key}={value}")];
         Assignment {
@@ -130,7 +132,7 @@ impl Assignment {
     }
 }
 
-/// Line and column of a byte.
+/// Returns the line and column of the byte at offset `at`.
 fn place(text: &str, pieces: &[(usize, u32, u32)], at: usize) -> (u32, u32) {
     let index = pieces.partition_point(|(from, ..)| *from <= at).max(1) - 1;
     let (from, line, column) = pieces.get(index).copied().unwrap_or((0, 1, 1));
@@ -138,7 +140,7 @@ fn place(text: &str, pieces: &[(usize, u32, u32)], at: usize) -> (u32, u32) {
     (line, column + u32::try_from(before).unwrap_or(0))
 }
 
-/// Reads a unit file.
+/// Parses a unit file.
 pub fn parse(name: &str, bytes: &[u8]) -> Parsed {
     let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
     let raw: Vec<&[u8]> = bytes.split(|byte| *byte == b'\n').collect();
@@ -182,7 +184,7 @@ pub fn parse(name: &str, bytes: &[u8]) -> Parsed {
 struct Parser {
     file: Arc<File>,
     section: Option<String>,
-    /// The section is one that systemd skips.
+    /// Whether the current section is an `X-` section, which systemd skips.
     ignored: bool,
     out: Parsed,
 }

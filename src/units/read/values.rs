@@ -1,4 +1,5 @@
-//! Booleans, spans of time, sizes, signals, as systemd reads them: `systemd.time(7)`, `systemd.syntax(7)`.
+//! Parses booleans, time spans, sizes and signals as systemd does. See `systemd.time(7)` and
+//! `systemd.syntax(7)`.
 
 use std::time::Duration;
 
@@ -6,10 +7,10 @@ use woodward_engine::spec::Status;
 
 use crate::tree;
 
-/// `infinity`, as a span of time.
+/// The time span `infinity`.
 pub const INFINITY: Duration = Duration::MAX;
 
-/// `yes`, `off`, `1`.
+/// Parses a boolean, such as `yes`, `off` or `1`.
 pub fn boolean(text: &str) -> Option<bool> {
     match text.to_ascii_lowercase().as_str() {
         "1" | "yes" | "y" | "true" | "t" | "on" => Some(true),
@@ -18,7 +19,7 @@ pub fn boolean(text: &str) -> Option<bool> {
     }
 }
 
-/// Units of time with their microseconds; longer names stand first.
+/// The time units and their lengths in microseconds. Longer names come before their prefixes.
 const UNITS: &[(&str, u64)] = &[
     ("seconds", 1_000_000),
     ("second", 1_000_000),
@@ -52,7 +53,7 @@ const UNITS: &[(&str, u64)] = &[
     ("μs", 1),
 ];
 
-/// `1min 30s`, `2.5h`, `90` (seconds), `infinity`.
+/// Parses a time span, such as `1min 30s`, `2.5h`, `90` (seconds) or `infinity`.
 pub fn span(text: &str) -> Option<Duration> {
     let mut rest = text.trim();
     if rest == "infinity" {
@@ -77,14 +78,15 @@ pub fn span(text: &str) -> Option<Duration> {
     u64::try_from(total).ok().map(Duration::from_micros)
 }
 
-/// Short words for moments that come back.
+/// The shorthands for recurring calendar events.
 const MOMENTS: &[&str] =
     &["minutely", "hourly", "daily", "weekly", "monthly", "quarterly", "semiannually", "yearly", "annually"];
 
-/// Days of the week, as far as they may be cut.
+/// The days of the week. Each may be abbreviated to three letters.
 const DAYS: &[&str] = &["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
 
-/// `Mon,Fri *-*-01/2 12:00:00 Europe/Berlin`: whether it has the shape of a moment of `systemd.time(7)`.
+/// Returns whether `text` has the shape of a calendar event in `systemd.time(7)`, such as
+/// `Mon,Fri *-*-01/2 12:00:00 Europe/Berlin`.
 pub fn is_calendar(text: &str) -> bool {
     let mut words: Vec<&str> = text.split_whitespace().collect();
     let zone = |word: &&str| *word == "UTC" || (word.contains('/') && word.starts_with(char::is_alphabetic));
@@ -121,10 +123,10 @@ pub fn is_calendar(text: &str) -> bool {
     }
 }
 
-/// Numbers are counted in these.
+/// The fixed-point scale of parsed numbers.
 const FRACTION: u128 = 1_000_000_000;
 
-/// A number with or without a fraction, and what stands behind it.
+/// Parses a leading decimal number. Returns it multiplied by [`SCALE`], and the rest of the text.
 fn number(text: &str) -> Option<(u128, &str)> {
     let digits = |text: &str| text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let whole = digits(text);
@@ -146,7 +148,7 @@ fn number(text: &str) -> Option<(u128, &str)> {
     Some((value, rest))
 }
 
-/// `512M`, `1.5G`, bytes; `u64::MAX` is `infinity`.
+/// Parses a size in bytes, such as `512M` or `1.5G`. `infinity` gives `u64::MAX`.
 pub fn size(text: &str) -> Option<u64> {
     let text = text.trim();
     if text == "infinity" {
@@ -166,7 +168,7 @@ pub fn size(text: &str) -> Option<u64> {
     u64::try_from((value << shift) / FRACTION).ok()
 }
 
-/// `SIGTERM`, `TERM`, `15`, `RTMIN+3`.
+/// Parses a signal, such as `SIGTERM`, `TERM`, `15` or `RTMIN+3`.
 pub fn signal(text: &str) -> Option<i32> {
     let text = text.trim();
     let name = if text.starts_with("SIG") || text.parse::<i32>().is_ok() {
@@ -177,7 +179,8 @@ pub fn signal(text: &str) -> Option<i32> {
     tree::quantities::signal(&name).ok().or_else(|| name.parse().ok().filter(|n| (1..=64).contains(n)))
 }
 
-/// One of `SuccessExitStatus=` and the like: a number, a signal, or one of systemd's names for statuses.
+/// Parses an entry of `SuccessExitStatus=` or a similar key: a number, a signal, or one of systemd's status
+/// names.
 pub fn status(text: &str) -> Option<Status> {
     if let Ok(code) = text.parse::<i32>() {
         return (0..=255).contains(&code).then_some(Status::Code(code));
@@ -186,7 +189,8 @@ pub fn status(text: &str) -> Option<Status> {
     named.or_else(|| signal(text).map(Status::Signal))
 }
 
-/// Names of exit statuses that `systemd.exec(5)` takes from `sysexits.h`, the C library and itself.
+/// The exit status names of `systemd.exec(5)`, which come from the C library, `sysexits.h` and systemd
+/// itself.
 const STATUSES: &[(&str, i32)] = &[
     ("SUCCESS", 0),
     ("FAILURE", 1),

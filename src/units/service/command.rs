@@ -1,19 +1,18 @@
-//! What is executed: the command, what stands before and behind it, and what ends it.
+//! Writes a service's command, its hooks and its stop procedure.
 //!
-//! Most commands are one `ExecStart=` as they stand. Some need a word of shell in front, which replaces itself by the
-//! command, so that it stays the main process:
+//! Most commands become a plain `ExecStart=`. Some need a shell wrapper, which uses `exec` so that the
+//! command is still the main process:
 //!
-//! | for | the script |
+//! | needed for | script |
 //! |---|---|
-//! | `stdin = "open"` | `exec <>PIPE`: opened for both directions, so it never ends |
-//! | `command_on_restart` | `[ -e MARK ] && exec THE OTHER` |
-//! | a log file in one of its own `directories` | `exec >>FILE 2>&1`: systemd opens files before the directory is made |
-//! | a variable systemd's `Environment=` does not take (`a.b=1`) | `exec env -- a.b=1 COMMAND` |
-//! | a program systemd does not take (`./run`, quotes in its name) | `exec COMMAND` |
+//! | `stdin = "open"` | `exec <>PIPE`: opened read-write, so it never reaches EOF |
+//! | `command_on_restart` | `[ -e MARKER ] && exec RESTART_COMMAND` |
+//! | a log file in the service's `directories` | `exec >>FILE 2>&1`: systemd would open it before the directory exists |
+//! | a variable that `Environment=` rejects (`a.b=1`) | `exec env -- a.b=1 COMMAND` |
+//! | a program that systemd rejects (`./run`, quotes in its name) | `exec COMMAND` |
 //!
-//! The mark of `command_on_restart` is made when a process has ended, in a directory that belongs to the anchor of the
-//! root: it outlives restarts of every kind, stops by hand and restarts of supervisors above, and is gone when the tree
-//! has been stopped.
+//! The marker file for `command_on_restart` is created when the process exits, in the root anchor's runtime
+//! directory. It survives manual stops and restarts of every kind, and is removed when the tree stops.
 
 use std::path::Path;
 use std::time::Duration;
@@ -27,9 +26,9 @@ use crate::plan::container::TIDYING;
 use crate::plan::{KillMode, Reload, Stdin, background};
 use crate::units::{Deviation, Scope, escape, names, readiness};
 
-/// Programs of our own scripts are found whatever `PATH` the child has.
+/// The `PATH` for woodward's own scripts, which must work regardless of the service's `PATH`.
 const SCRIPT_PATH: &str = "PATH=/usr/sbin:/usr/bin:/sbin:/bin";
-/// Where every system has it.
+/// The shell, at the path that every system has.
 const SHELL: &str = "/bin/sh";
 
 impl Writer<'_> {
@@ -96,7 +95,7 @@ impl Writer<'_> {
         }
     }
 
-    /// How it is ended.
+    /// Adds the lines that control how the service is stopped.
     pub(super) fn stop(&mut self) {
         let (stop, shutdown) = (&self.plan.stop, self.child.shutdown);
         let brutal = shutdown == Shutdown::BrutalKill;
@@ -113,7 +112,7 @@ impl Writer<'_> {
                 "Processes that remain when the command returns receive the stop signal.",
             );
             let text =
-                "`stop.command`: the command and the signal after it each get the full `shutdown` timeout";
+                "the `shutdown` timeout applies once to `stop.command` and again to the stop signal after it";
             self.deviates(Deviation::TimePerCommand, text);
         }
         let (kill, rule) = match stop.kill {
@@ -126,7 +125,7 @@ impl Writer<'_> {
         };
         self.set("KillMode", kill, "stop.kill", rule);
         if stop.kill == KillMode::Group {
-            let text = "`stop.kill = \"group\"`: processes left by a crash also get the stop timeout";
+            let text = "with `stop.kill = \"group\"`, processes left after a crash get the stop signal and timeout instead of being killed at once";
             self.deviates(Deviation::LeftoversAsked, text);
         }
         if self.plan.oneshot && background::instead(&self.plan.command).is_some() {
@@ -138,12 +137,12 @@ impl Writer<'_> {
                 "KillSignal",
                 "SIGKILL",
                 "shutdown",
-                "OTP's brutal_kill: the service is killed at once.",
+                "With brutal_kill, the service is killed at once.",
             );
         } else if stop.signal != 15 {
             self.set("KillSignal", signal(stop.signal), "stop.signal", "The stop signal.");
         }
-        let rule = "OTP's shutdown: the service is killed this long after the stop signal.";
+        let rule = "The service is killed if it is still running this long after the stop signal.";
         let (time, rule) = match shutdown {
             Shutdown::Infinity => ("infinity".to_owned(), rule),
             Shutdown::Time(time) if !self.stands_for_another() || time >= TIDYING => {
@@ -152,7 +151,7 @@ impl Writer<'_> {
             Shutdown::BrutalKill if !self.stands_for_another() => ("5s".to_owned(), rule),
             _ => (
                 escape::time(TIDYING),
-                "Leaves time to clean up after the exit, even if `shutdown` is short.",
+                "Longer than `shutdown`, to leave time for cleaning up the container or unit after it stops.",
             ),
         };
         self.set("TimeoutStopSec", time, "shutdown", rule);
@@ -162,21 +161,21 @@ impl Writer<'_> {
         }
     }
 
-    /// The service is a container or another unit: the main process stands for it, and a command of our own removes what is
-    /// left of it.
+    /// Returns whether the service is a container or another unit. Its main process is then a woodward
+    /// wrapper, and a woodward command cleans up after it.
     fn stands_for_another(&self) -> bool {
         self.plan.container.is_some() || self.plan.unit.is_some()
     }
 
-    /// When such a main process has to end by itself. systemd has one time for the stop and for what comes after it, and
-    /// removing takes [`TIDYING`].
+    /// Returns the stop timeout that a wrapper must enforce itself. systemd has one timeout for both the stop
+    /// and the cleanup, and the cleanup needs [`TIDYING`].
     fn deadline(&self) -> Option<Duration> {
         let Shutdown::Time(time) = self.child.shutdown else { return None };
         let sick = match &self.child.kind {
             Kind::Worker(worker) => worker.shutdown_if_sick,
             Kind::Supervisor(_) => None,
         };
-        // It cannot know why it is asked to stop; nobody gets less than his time.
+        // The wrapper cannot tell why it is being stopped, so use the longer of the two timeouts.
         let time = match sick {
             Some(Shutdown::Time(sick)) => time.max(sick),
             Some(Shutdown::Infinity) => return None,
@@ -186,7 +185,7 @@ impl Writer<'_> {
         (self.stands_for_another() && time < TIDYING && is_named).then_some(time)
     }
 
-    /// The command of the main process, which may have to know when to end.
+    /// Adds the stop signal and timeout to a wrapper's command, if it must enforce the timeout itself.
     fn held(&self, command: &[String]) -> Vec<String> {
         let mut command = command.to_vec();
         if let Some(time) = self.deadline() {
@@ -197,12 +196,13 @@ impl Writer<'_> {
         command
     }
 
-    /// The main process, behind a proxy where readiness needs one.
+    /// Formats the main command, wrapped in `woodward ready` if the readiness probe needs that.
     fn main(&self, command: &[String]) -> String {
         self.literal(&readiness::wrap(self.plan, self.child, self.options, command))
     }
 
-    /// A command as it is, or by a shell where systemd does not take its first word.
+    /// Formats a hook's command line. It goes through a shell if systemd cannot express its program or its
+    /// environment.
     fn line(&mut self, prefix: &str, command: &[String]) -> String {
         let odd = self.odd_variables();
         match self.plain(command) {
@@ -218,7 +218,8 @@ impl Writer<'_> {
         escape::command("", command)
     }
 
-    /// The words of a command if systemd takes its first one, perhaps as a path from the root on.
+    /// Returns the command if systemd accepts its program, with `/usr/bin/env` in front if `PATH` is known
+    /// only at run time.
     fn plain(&self, command: &[String]) -> Option<Vec<String>> {
         let program = command.first()?;
         if escape::is_program(program) {
@@ -229,7 +230,8 @@ impl Writer<'_> {
         None
     }
 
-    /// The script for a main process that is more than its command, and the key that makes it one.
+    /// Returns the shell script for the main process, if it needs one, and the tree key that makes it
+    /// necessary.
     fn script(&self) -> Option<(String, &'static str)> {
         let plan = self.plan;
         let mut steps = Vec::new();
@@ -253,22 +255,23 @@ impl Writer<'_> {
         Some((steps.join("; "), key))
     }
 
-    /// A shell's way to become a command.
+    /// Returns the `exec` statement with which a shell replaces itself by the command.
     fn exec(&self, command: &[String]) -> String {
         let odd = self.odd_variables();
         let program = command.first().map_or("", String::as_str);
-        // Not every shell's exec knows `--`.
+        // Not every shell's `exec` accepts `--`.
         if odd.is_empty() && !program.starts_with('-') {
             return format!("exec {}", escape::shell_words(command));
         }
         let variable = |(name, value): &(&str, &str)| escape::shell(&format!("{name}={value}")) + " ";
         let variables: String = odd.iter().map(variable).collect();
-        // env would take a program with `=` in its name for a variable; nice takes it as it is.
+        // `env` would mistake a program with `=` in its name for a variable, so start it through `nice`.
         let behind = if program.contains('=') { "/usr/bin/nice -n 0 -- " } else { "" };
         format!("exec /usr/bin/env -- {variables}{behind}{}", escape::shell_words(command))
     }
 
-    /// Directories, made before each start. `+`: as the manager, outside of the sandbox.
+    /// Adds the command that creates `directories` before each start. The `+` prefix runs it with full
+    /// privileges, outside the sandbox.
     fn directories(&mut self) {
         let plan = self.plan;
         if plan.directories.is_empty() {
@@ -294,7 +297,7 @@ impl Writer<'_> {
         );
     }
 
-    /// The pipe of `stdin = "open"`.
+    /// Adds the lines that create the pipe for `stdin = "open"`.
     fn pipe(&mut self) {
         let directory = escape::directory(&self.pipe_directory());
         self.set(
@@ -313,19 +316,20 @@ impl Writer<'_> {
         format!("woodward-units/{}.stdin", self.stem())
     }
 
-    /// As a word of a script.
+    /// Returns the path of the standard input pipe, quoted for a script.
     fn pipe_file(&self) -> String {
         self.at_run_time(&format!("/{}/pipe", self.pipe_directory()))
     }
 
-    /// As a word of a script: there if it has been started in this run of the tree.
+    /// Returns the path of the file that marks the service as already started in this run of the tree, quoted
+    /// for a script.
     fn mark(&self) -> String {
         let tree = self.plan.path.split('/').next().unwrap_or_default();
         let root = names::stem(&self.options.prefix, tree).replace('\\', "+");
         self.at_run_time(&format!("/woodward-units/{root}/started-{}", self.stem()))
     }
 
-    /// Where `RuntimeDirectory=` is.
+    /// Returns a path below the runtime directory (/run or `$XDG_RUNTIME_DIR`), quoted for a script.
     fn at_run_time(&self, file: &str) -> String {
         match self.options.scope {
             Scope::System => escape::shell(&format!("/run{file}")),
@@ -334,12 +338,12 @@ impl Writer<'_> {
     }
 }
 
-/// Whether a directory is made before each start.
+/// Returns whether `path` is inside, or above, one of the directories that are created before each start.
 pub(super) fn is_made(directories: &[std::path::PathBuf], path: &Path) -> bool {
     directories.iter().any(|made| path.starts_with(made) || made.starts_with(path))
 }
 
-/// In systemd's words.
+/// Returns a signal's name in systemd's syntax.
 fn signal(number: i32) -> String {
     if number >= SIGRTMIN { format!("SIGRTMIN+{}", number - SIGRTMIN) } else { signal_name(number) }
 }

@@ -1,16 +1,18 @@
-//! What a process finds in its environment.
+//! Writes a service's environment.
 //!
-//! What comes from an `environment_file` is a secret until somebody says otherwise: a value in a unit can be read by
-//! everybody, in the file and over D-Bus. So it stays in its file, which systemd reads at each start
-//! (`EnvironmentFile=`). systemd lets files win over `Environment=`; what the tree sets otherwise is set by `env` in
-//! front of the command. A file that systemd would read differently (escapes, `env -0`) is spelled out after all, which
-//! is a deviation.
+//! Values from an `environment_file` are treated as secrets, and any user can read a unit, both on disk and
+//! over D-Bus. So the values stay in their file, which systemd reads at each start (`EnvironmentFile=`).
+//!
+//! In systemd, files override `Environment=`, so variables that the tree overrides are set with `env` in
+//! front of the command. If systemd would parse a file differently (escapes, `env -0`), its values are copied
+//! into the unit after all, which is a deviation.
 
 use super::Writer;
 use crate::plan::{Passes, WorkerPlan};
 use crate::units::{Deviation, Unit, escape};
 
-/// Whether values from an `environment_file` are spelled into it: such a file is nobody's business but root's.
+/// Returns whether the unit contains values from an `environment_file`. Only root should be able to read such
+/// a unit.
 pub fn holds_secrets(unit: &Unit) -> bool {
     unit.lines.iter().any(|line| line.key == "Environment" && line.why.key == "environment_file")
 }
@@ -29,7 +31,7 @@ impl Writer<'_> {
             }
             let key = if secret { "environment_file" } else { "environment" };
             let line = escape::word(&format!("{name}={value}"));
-            self.set("Environment", line, key, "An environment variable, unchanged.");
+            self.set("Environment", line, key, "Sets this environment variable for the service.");
         }
         if files {
             for file in &plan.environment_files {
@@ -57,12 +59,12 @@ impl Writer<'_> {
                 let of_manager = ["PATH", "LANG"];
                 let given = |name: &&&str| plan.environment.iter().any(|(given, _)| given == *name);
                 let names: Vec<&str> = of_manager.iter().filter(|name| !given(name)).copied().collect();
-                // A file may bring them at run time.
+                // An environment file may set them at run time.
                 if !names.is_empty() && plan.environment_files.is_empty() {
                     self.set("UnsetEnvironment", names.join(" "), "pass_environment", rule);
                 }
                 let text = "systemd still sets its own variables: INVOCATION_ID, JOURNAL_STREAM, ...";
-                self.deviates(Deviation::OwnVariables, format!("`pass_environment = false`: {text}"));
+                self.deviates(Deviation::OwnVariables, format!("despite `pass_environment = false`, {text}"));
             }
             Passes::Names(names) => {
                 let fitting = names.iter().map(String::as_str).filter(|name| escape::is_variable(name, ""));
@@ -72,7 +74,7 @@ impl Writer<'_> {
                     self.set("PassEnvironment", fitting, "pass_environment", rule);
                 }
                 let text = "systemd also passes PATH, LANG and its own variables";
-                self.deviates(Deviation::OwnVariables, format!("`pass_environment`: {text}"));
+                self.deviates(Deviation::OwnVariables, format!("besides the variables in `pass_environment`, {text}"));
             }
         }
         if let Some(path) = plan.environment.iter().find(|(name, _)| name == "PATH").map(|(_, path)| path) {
@@ -88,7 +90,7 @@ impl Writer<'_> {
         }
     }
 
-    /// `PATH` is known at run time only.
+    /// Returns whether `PATH` is known only at run time, so that programs must be looked up with `env`.
     pub(super) fn searches_by_env(&self) -> bool {
         let plan = self.plan;
         let known = plan.environment.iter().any(|(name, _)| name == "PATH");
@@ -96,7 +98,8 @@ impl Writer<'_> {
         reads_files(plan) && (secret || (!known && plan.environment_files.iter().any(|file| !file.there)))
     }
 
-    /// Variables that only `env` can set: systemd does not take the name, or lets a file win.
+    /// Returns the variables that must be set with `env`, because systemd rejects them or would let a file
+    /// override them.
     pub(super) fn odd_variables(&self) -> Vec<(&str, &str)> {
         let plan = self.plan;
         let files = reads_files(plan);
@@ -109,7 +112,7 @@ impl Writer<'_> {
     }
 }
 
-/// systemd can read the files itself.
+/// Returns whether the service has environment files and systemd can read all of them correctly.
 fn reads_files(plan: &WorkerPlan) -> bool {
     !plan.environment_files.is_empty() && plan.environment_files.iter().all(|file| file.plain)
 }

@@ -1,4 +1,4 @@
-//! Who a process is, and where it runs.
+//! Writes a service's user, groups, priorities, resource limits and working directory.
 
 use std::path::Path;
 
@@ -45,7 +45,7 @@ impl Writer<'_> {
             let one =
                 |number: u64| if number == u64::MAX { "infinity".to_owned() } else { number.to_string() };
             let value = if soft == hard { one(*soft) } else { format!("{}:{}", one(*soft), one(*hard)) };
-            self.set(limit(*resource), value, "limits", "setrlimit(2): soft and hard limit.");
+            self.set(limit(*resource), value, "limits", "A resource limit (see setrlimit(2)), as one value or as SOFT:HARD.");
         }
         if let Some(directory) = &self.plan.working_directory {
             let value = self.absolute(directory);
@@ -59,7 +59,8 @@ impl Writer<'_> {
         }
     }
 
-    /// A relative path begins where the manager runs: at the root of the system, in the home of a user.
+    /// Returns a path as an escaped absolute path. A relative path starts at the manager's working directory:
+    /// `/` for the system, and the home directory for a user.
     pub(super) fn absolute(&self, path: &Path) -> String {
         let text = escape::specifiers(&path.display().to_string());
         match self.options.scope {

@@ -1,14 +1,14 @@
-//! What a service may use of the machine, and what it may do.
+//! Writes a service's resource limits and sandbox.
 
 use super::Writer;
 use crate::plan::sandbox::CAPABILITIES;
 use crate::units::{Scope, escape};
 
-/// What `harden = "strict"` takes away, beside what has keys of its own. The table in `docs/reference/tree-files.md` is this
-/// list.
+/// The restrictions of `harden = "strict"` that have no tree key of their own. This list must match the table
+/// in `docs/reference/tree-files.md`.
 const STRICT: &[(&str, &str, &str)] = &[
     ("ProtectSystem", "strict", "Everything except the service's own directories is read-only."),
-    ("ProtectHome", "read-only", "Home directories are protected too."),
+    ("ProtectHome", "read-only", "Home directories are read-only."),
     ("ProtectControlGroups", "yes", "The cgroup file system is read-only."),
     ("PrivateDevices", "yes", "Hardware devices are not accessible."),
     ("ProtectKernelTunables", "yes", "Kernel tunables are read-only."),
@@ -24,8 +24,9 @@ const STRICT: &[(&str, &str, &str)] = &[
     ("SystemCallErrorNumber", "EPERM", "Blocked system calls fail instead of killing the service."),
 ];
 
-/// What systemd can forbid beside that without harm: nothing that a service could have done with no capability, no mounts
-/// and no new privileges. A service that makes code at run time, or reads all of `/proc`, still runs.
+/// Further restrictions that systemd can add safely. They forbid nothing that a service without capabilities,
+/// mounts or new privileges could do. A service that generates code at run time, or reads all of `/proc`,
+/// still works.
 const BESIDE: &[(&str, &str, &str)] = &[
     ("PrivateMounts", "yes", "The service's mounts are not visible to other processes."),
     ("ProtectHostname", "yes", "The service cannot change the hostname."),
@@ -128,7 +129,8 @@ impl Writer<'_> {
                 }
             }
             if !writable.is_empty() {
-                // `-`: it is there when the command starts, but not yet when it is being made.
+                // The `-` prefix is needed because the directory does not exist yet when the command that
+                // creates it runs.
                 let paths: Vec<String> = writable.iter().map(|path| format!("-{}", path.display())).collect();
                 let words = escape::words(paths.iter().map(String::as_str));
                 self.set("ReadWritePaths", words, "directories", "Paths that remain writable.");

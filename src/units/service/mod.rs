@@ -1,17 +1,24 @@
-//! Everything about one process, as lines of its unit: what is executed, as whom, with what, and how it is stopped.
+//! Writes the unit lines that describe a service's process: what it executes, as which user, with which
+//! environment, and how it is stopped.
 //!
-//! | file | keys of the tree |
+//! | file | tree keys |
 //! |---|---|
 //! | `command.rs` | `command`, `command_on_restart`, `directories`, hooks, `stop`, `shutdown`, `reload` |
 //! | `identity.rs` | `user` ... `limits`, `working_directory` |
 //! | `environment.rs` | `environment`, `environment_file`, `pass_environment` |
-//! | `streams.rs` | `stdin`, `output`, `log_rate_limit`; fields of the journal |
+//! | `streams.rs` | `stdin`, `output`, `log_rate_limit`; journal fields |
 //! | `limits.rs` | `memory_max` ... `harden` |
 //!
-//! The rules of supervision (`Restart=`, `After=`, ...) are written by [`super::native`], readiness and health by
-//! `readiness`. What is not said in a tree is systemd's default, with four exceptions, where woodward's is another one
-//! and a line says so: SIGPIPE is not ignored, tasks are not limited, lines of output are not limited, and a process
-//! killed for memory does not take its siblings of the same service along.
+//! [`super::native`] writes the supervision lines (`Restart=`, `After=`, ...), and `readiness` writes
+//! readiness and health.
+//!
+//! Settings that the tree does not mention keep systemd's defaults, except for four in which woodward's
+//! default differs:
+//!
+//! * SIGPIPE is not ignored.
+//! * The number of tasks is not limited.
+//! * Output is not rate-limited.
+//! * An OOM kill of one process does not stop the service's other processes.
 
 mod command;
 mod environment;
@@ -29,7 +36,7 @@ pub(super) use streams::NO_RATE_LIMIT;
 
 pub use environment::holds_secrets;
 
-/// One worker while its unit is written.
+/// Writes the lines of one worker's unit.
 struct Writer<'w> {
     unit: &'w mut Unit,
     plan: &'w WorkerPlan,
@@ -38,7 +45,7 @@ struct Writer<'w> {
     deviations: &'w mut Vec<Deviates>,
 }
 
-/// Everything about the process of a worker. [`super::readiness::lines`] follow.
+/// Adds all lines about a worker's process. Call [`super::readiness::lines`] afterwards.
 pub fn lines(
     unit: &mut Unit,
     plan: &WorkerPlan,
@@ -73,7 +80,8 @@ impl Writer<'_> {
         self.deviations.push(Deviates { deviation, path, text: text.into() });
     }
 
-    /// The manager of a user cannot do it: said, and left out.
+    /// Returns `true` if the key must be omitted because a user manager cannot apply it, and records the
+    /// deviation.
     fn not_for_users(&mut self, key: &str) -> bool {
         let user = self.options.scope == Scope::User;
         if user {
@@ -85,7 +93,7 @@ impl Writer<'_> {
         user
     }
 
-    /// The unit's name without its ending.
+    /// Returns the unit's name without its type suffix.
     fn stem(&self) -> &str {
         let name = self.unit.name.as_str();
         name.strip_suffix(".service").unwrap_or(name).trim_end_matches('@')

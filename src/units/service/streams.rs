@@ -1,4 +1,4 @@
-//! Standard input and output, and what the journal is told about the lines.
+//! Writes a service's standard input and output, its journal fields and its log rate limit.
 
 use std::path::PathBuf;
 
@@ -6,10 +6,12 @@ use super::Writer;
 use crate::plan::{LogFile, Output, Stdin, WorkerPlan};
 use crate::units::{Deviation, escape};
 
-/// An interval in which there is never more than one line. A 0 would mean journald's own limit.
+/// An interval too short to hold more than one line, which disables rate limiting. A value of 0 would select
+/// journald's own limit.
 pub(in crate::units) const NO_RATE_LIMIT: &str = "1us";
 
-/// The log file, if it lies in a directory that the service makes itself: systemd would open it before.
+/// Returns the log file if it is in one of the service's `directories`. systemd would try to open it before
+/// that directory exists.
 pub(super) fn own_log(plan: &WorkerPlan) -> Option<&PathBuf> {
     match &plan.output {
         Output::File { file, .. } if plan.directories.iter().any(|directory| file.starts_with(directory)) => {
@@ -29,7 +31,7 @@ impl Writer<'_> {
             Stdin::Open => {}
             Stdin::Inherit => {
                 self.set("StandardInput", "null", "stdin", "A unit has no standard input to inherit.");
-                self.deviates(Deviation::Inherit, "`stdin = \"inherit\"`: /dev/null");
+                self.deviates(Deviation::Inherit, "`stdin = \"inherit\"` has no effect; standard input is /dev/null");
             }
         }
         match &plan.output {
@@ -38,7 +40,7 @@ impl Writer<'_> {
             }
             Output::Inherit => {
                 self.set("StandardOutput", "journal", "output", "A unit has no standard output to inherit.");
-                self.deviates(Deviation::Inherit, "`output = \"inherit\"`: output goes to the journal");
+                self.deviates(Deviation::Inherit, "`output = \"inherit\"` has no effect; output goes to the journal");
             }
             Output::Null => {
                 self.set("StandardOutput", "null", "output", "Output is discarded.");
@@ -107,7 +109,7 @@ impl Writer<'_> {
         );
         match plan.log_rate_limit {
             None => {
-                self.set("LogRateLimitIntervalSec", NO_RATE_LIMIT, "log_rate_limit", "No line is dropped.");
+                self.set("LogRateLimitIntervalSec", NO_RATE_LIMIT, "log_rate_limit", "The interval is so short that journald's rate limit never drops a line.");
             }
             Some(rate) => {
                 let rule = "Lines above this limit are dropped and counted.";

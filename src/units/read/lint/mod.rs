@@ -1,5 +1,7 @@
-//! What is wrong with units although systemd takes them: each pitfall has a name, says on which event what is left
-//! dead or lost, and how it is cured. What they do was seen on a real systemd.
+//! Finds common mistakes in units, most of which systemd accepts without complaint.
+//!
+//! Each pitfall has a name, a description of its effect, and a remedy. The effects were observed on a real
+//! systemd.
 
 mod order;
 mod process;
@@ -19,42 +21,42 @@ use super::graph::{Unit, UnitGraph};
 use super::text::Assignment;
 use crate::diagnostic::{Diagnostic, Severity};
 
-/// How bad a pitfall is.
+/// The severity of a pitfall.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
-    /// systemd refuses the unit or ignores what is written.
+    /// systemd rejects the unit or ignores the line.
     Error,
-    /// On some event something stays dead, is lost, or is taken along.
+    /// After some event, a unit stays down or is restarted unexpectedly, or something is lost.
     Warning,
-    /// It works, but not as it looks.
+    /// The unit works, but not as it appears to.
     Note,
 }
 
-/// Something that units are often wrong in.
+/// A kind of mistake in units.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Pitfall {
-    /// Its name, which stays.
+    /// The stable name, as used by `--accept`.
     pub name: &'static str,
-    /// How bad.
+    /// The severity.
     pub level: Level,
-    /// What happens, in general.
+    /// A general description of the effect.
     pub means: &'static str,
-    /// What helps.
+    /// The default hint, or empty if there is none.
     pub remedy: &'static str,
 }
 
-/// A pitfall in a unit.
+/// An occurrence of a pitfall in a unit.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Finding {
-    /// Its kind.
+    /// The kind of mistake.
     pub pitfall: &'static Pitfall,
-    /// Name of the unit.
+    /// The name of the unit.
     pub unit: String,
-    /// Where, and what happens there; the remedy is its hint.
+    /// The location and the message, with the remedy as its hint.
     pub said: Diagnostic,
 }
 
-/// All pitfalls, by subject.
+/// Returns all pitfalls, grouped by subject.
 pub fn all() -> impl Iterator<Item = &'static Pitfall> {
     let all = [
         reading::ALL,
@@ -69,7 +71,7 @@ pub fn all() -> impl Iterator<Item = &'static Pitfall> {
     all.into_iter().flatten().copied()
 }
 
-/// Everything found in the units that were asked for, unit by unit, in the order of the text.
+/// Checks the requested units and returns the findings, sorted by unit and position.
 pub fn lint(graph: &UnitGraph) -> Vec<Finding> {
     let mut findings = Findings { graph, found: Vec::new(), directories: together::by_directory(graph) };
     for at in (0..graph.units.len()).filter(|at| graph.units[*at].asked && !graph.units[*at].loaded.masked) {
@@ -86,7 +88,7 @@ pub fn lint(graph: &UnitGraph) -> Vec<Finding> {
     found
 }
 
-/// Unit by unit, in the order of the text.
+/// Sorts findings by unit and position, and removes duplicates.
 pub fn sort(graph: &UnitGraph, found: &mut Vec<Finding>) {
     let place = |finding: &Finding| {
         let place = finding.said.place.as_ref();
@@ -96,21 +98,21 @@ pub fn sort(graph: &UnitGraph, found: &mut Vec<Finding>) {
     found.dedup();
 }
 
-/// What has been found so far.
+/// The findings collected so far.
 struct Findings<'s> {
     graph: &'s UnitGraph,
     found: Vec<Finding>,
-    /// Units by the directories in /run that are made for them.
+    /// The units that use each runtime directory.
     directories: BTreeMap<String, Vec<usize>>,
 }
 
 impl<'s> Findings<'s> {
-    /// A unit of the graph.
+    /// Returns a unit of the graph.
     fn unit(&self, at: usize) -> &'s Unit {
         &self.graph.units[at]
     }
 
-    /// One more, in the words of the diagnostic.
+    /// Adds a finding. The pitfall's remedy becomes the hint if the diagnostic has none.
     fn say(&mut self, pitfall: &'static Pitfall, at: usize, mut diagnostic: Diagnostic) {
         diagnostic.hint =
             diagnostic.hint.or_else(|| Some(pitfall.remedy.to_owned()).filter(|remedy| !remedy.is_empty()));
@@ -118,12 +120,12 @@ impl<'s> Findings<'s> {
         self.found.push(Finding { pitfall, unit, said: diagnostic });
     }
 
-    /// One more, about an assignment's value.
+    /// Adds a finding located at an assignment's value.
     fn value(&mut self, pitfall: &'static Pitfall, at: usize, a: &Assignment, message: impl Into<String>) {
         self.say(pitfall, at, a.whole(Severity::Warning, message));
     }
 
-    /// One more, about a key's value if it is written, else about the unit.
+    /// Adds a finding located at a key's value, or at the unit if the key is not set.
     fn key(
         &mut self,
         pitfall: &'static Pitfall,

@@ -1,4 +1,4 @@
-//! Who starts behind whom, and where a chain has a hole.
+//! Pitfalls in start order: missing ordering, gaps in dependency chains, and cycles.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +30,7 @@ const PART_OF_HOLE: Pitfall = Pitfall {
     level: Level::Warning,
     means: "PartOf= does not propagate through an inactive unit. If the middle unit of a chain is down, \
             stopping the first leaves the last running.",
-    remedy: "list every unit above in PartOf=, not only the nearest",
+    remedy: "list every unit of the chain in PartOf=, not only the nearest",
 };
 const ORDER_CIRCLE: Pitfall = Pitfall {
     name: "order-circle",
@@ -58,7 +58,8 @@ pub fn unit(findings: &mut Findings<'_>, at: usize) {
     not_pulled(findings, at);
 }
 
-/// The one target that orders and has to be wanted: the others come with the boot.
+/// Checks that `network-online.target` is pulled in. Unlike the other ordering targets, it is not started at
+/// boot by default.
 fn not_pulled(findings: &mut Findings<'_>, at: usize) {
     const ONLINE: &str = "network-online.target";
     let graph = findings.graph;
@@ -66,7 +67,7 @@ fn not_pulled(findings: &mut Findings<'_>, at: usize) {
     else {
         return;
     };
-    // Some bring who waits for it themselves, such as apt.
+    // Some units, such as apt's, wait for the network themselves.
     let before = graph.units[at].loaded.commands("Service", "ExecStartPre");
     if before.iter().any(|(_, command)| command.argv.iter().any(|word| word.text.contains("wait-online"))) {
         return;
@@ -81,7 +82,7 @@ fn not_pulled(findings: &mut Findings<'_>, at: usize) {
             left.extend(pulled.to.filter(|to| seen.insert(*to)));
         }
     }
-    let message = format!("no unit that starts with {} pulls in {ONLINE}", graph.name(at));
+    let message = format!("neither {} nor its dependencies start {ONLINE}, so this line has no effect", graph.name(at));
     findings.say(&NOT_PULLED, at, graph.at(edge, message));
 }
 
@@ -90,7 +91,7 @@ fn missing(findings: &mut Findings<'_>, at: usize) {
     for edge in graph.edges_from(at, &["Requires", "Requisite", "BindsTo", "Wants"]) {
         let Some(to) = edge.to.filter(|to| *to != at) else { continue };
         let both = graph.units[at].service.is_some() && graph.units[to].service.is_some();
-        // Last: a target may name thousands.
+        // Check this last, because a target may have thousands of dependencies.
         let conflicts = || graph.edges_from(at, &["Conflicts"]).any(|other| other.to == Some(to));
         if !both || edge.at.is_none() || graph.is_after(at, to) || graph.is_after(to, at) || conflicts() {
             continue;
@@ -106,7 +107,7 @@ fn missing(findings: &mut Findings<'_>, at: usize) {
     }
 }
 
-/// Those that are restarted with a unit: itself first.
+/// Returns a unit and all units that restart with it.
 fn group(findings: &Findings<'_>, of: usize) -> BTreeSet<usize> {
     let graph = findings.graph;
     let (mut group, mut left) = (BTreeSet::from([of]), vec![of]);
@@ -129,7 +130,7 @@ fn after_hole(findings: &mut Findings<'_>, at: usize) {
         if !graph.units[first].service.as_ref().is_some_and(|s| s.restarts() && !s.direct) {
             continue;
         }
-        // So it is for nearly all. Who else is restarted takes long to find, so that is asked for the others alone.
+        // Most units are ordered directly. Skip them before the expensive search for the restart group.
         if graph.is_after(at, first) || graph.is_after(first, at) {
             continue;
         }
@@ -139,7 +140,7 @@ fn after_hole(findings: &mut Findings<'_>, at: usize) {
         let everywhere = (0..graph.units.len()).filter(|u| graph.units[*u].service.is_some()).collect();
         if path(findings, at, first, &everywhere) {
             let message = format!(
-                "when {} crashes, it and {} stop and start at the same time, because the units between them have no job",
+                "when {} crashes, it and {} stop and start at the same time, because they are ordered only through units that do not restart",
                 graph.name(first),
                 graph.name(at)
             );
@@ -148,7 +149,7 @@ fn after_hole(findings: &mut Findings<'_>, at: usize) {
     }
 }
 
-/// `late` is after `early`, step by step over these units.
+/// Returns whether `late` is ordered after `early` through a chain of units in `over`.
 fn path(findings: &Findings<'_>, late: usize, early: usize, over: &BTreeSet<usize>) -> bool {
     let (mut seen, mut left) = (BTreeSet::from([late]), vec![late]);
     while let Some(next) = left.pop() {
@@ -173,7 +174,7 @@ fn part_of_hole(findings: &mut Findings<'_>, at: usize) {
         let Some(middle) = edge.to else { continue };
         for above in graph.edges_from(middle, &["PartOf"]) {
             let Some(first) = above.to.filter(|to| *to != at && !covered.contains(to)) else { continue };
-            // Only a unit that can be down by itself is a hole; members of a mesh are part of one another.
+            // Only a unit that can be down on its own is a gap. Units that are mutually `PartOf=` cannot.
             let mesh = graph.edges_from(first, &["PartOf"]).any(|edge| edge.to == Some(middle));
             let service = graph.units[middle].service.as_ref();
             let ends = |service: &Service| service.restart != "always" || service.limit.is_some();
@@ -193,7 +194,7 @@ fn part_of_hole(findings: &mut Findings<'_>, at: usize) {
     }
 }
 
-/// Circles of order, each said at the first unit of it that was asked for.
+/// Reports each ordering cycle at its first requested unit.
 pub fn circles(findings: &mut Findings<'_>) {
     let graph = findings.graph;
     for circle in graph.circles() {
@@ -202,7 +203,7 @@ pub fn circles(findings: &mut Findings<'_>) {
         way.rotate_left(start);
         let at = way[0];
         let names: Vec<&str> = way.iter().chain(&way[..1]).map(|at| graph.name(*at)).collect();
-        let message = format!("a circle: {}", names.join(" after "));
+        let message = format!("ordering cycle: {}", names.join(" after "));
         let next = way.get(1).copied().unwrap_or(at);
         let diagnostic = graph.elders(at).find(|(elder, _)| *elder == next).and_then(|(_, edge)| edge);
         let diagnostic = match diagnostic.filter(|edge| edge.from == at) {

@@ -1,4 +1,5 @@
-//! Processes: what counts as started, who is killed, what a command line really says.
+//! Pitfalls in process handling: when a service counts as started, which processes are killed, and how
+//! command lines are expanded.
 
 use super::super::graph::Service;
 use super::super::quoting::{self, Command, Dollar, Word};
@@ -33,7 +34,7 @@ const KILL_NONE: Pitfall = Pitfall {
     level: Level::Warning,
     means: "KillMode=none kills nothing. Processes keep running unsupervised after a stop or a failed \
             start, and conflict with the next start.",
-    remedy: "KillMode=mixed",
+    remedy: "use KillMode=mixed",
 };
 const FORKING_GUESS: Pitfall = Pitfall {
     name: "forking-without-pid-file",
@@ -68,13 +69,13 @@ const STOPS_AT_ONCE: Pitfall = Pitfall {
     level: Level::Warning,
     means: "A one-shot has ExecStop= but no RemainAfterExit=. ExecStop= runs as soon as the one-shot \
             finishes and undoes its work.",
-    remedy: "RemainAfterExit=yes",
+    remedy: "add RemainAfterExit=yes",
 };
 const VAR_RUN: Pitfall = Pitfall {
     name: "var-run",
     level: Level::Note,
     means: "A path is below /var/run. systemd changes it to /run and logs a warning on every load.",
-    remedy: "write /run",
+    remedy: "replace /var/run with /run",
 };
 const BARE_PROGRAM: Pitfall = Pitfall {
     name: "program-not-in-path",
@@ -102,14 +103,14 @@ const DOLLAR_TAKEN: Pitfall = Pitfall {
     level: Level::Warning,
     means: "systemd expands ${NAME} in ExecStart= before the shell sees it. The result is empty unless the \
             unit sets the variable.",
-    remedy: "$${NAME}",
+    remedy: "write $${NAME} to leave the expansion to the shell",
 };
 const PERCENT: Pitfall = Pitfall {
     name: "percent",
     level: Level::Warning,
     means: "A % starts a specifier. For example, date +%Y receives the unit file's directory. An unknown \
             specifier may gain a meaning in a later release.",
-    remedy: "%%",
+    remedy: "write %% for a literal percent sign",
 };
 
 pub const ALL: &[&Pitfall] = &[
@@ -160,7 +161,7 @@ pub fn unit(findings: &mut Findings<'_>, at: usize) {
     }
 }
 
-/// Keys with command lines.
+/// The keys whose values are command lines.
 const EXECS: &[&str] = &[
     "ExecCondition",
     "ExecStartPre",
@@ -223,13 +224,13 @@ fn starting(findings: &mut Findings<'_>, at: usize, service: &Service) {
     let behind =
         needing.into_iter().find(|other| graph.is_after(*other, at) && graph.units[*other].service.is_some());
     if let Some(other) = behind.filter(|_| service.kind == "simple") {
-        let message = format!("{} starts although the program of {own} may be missing", graph.name(other));
+        let message = format!("{} is started even if the program of {own} cannot be executed", graph.name(other));
         findings.key(&SIMPLE, at, ("Service", "Type"), message);
     }
     let starts = loaded.last("Service", "ExecStart").is_some();
     if service.kind == "oneshot" && !service.remains && starts && loaded.last("Service", "ExecStop").is_some()
     {
-        let message = format!("{own} runs this as soon as it has started");
+        let message = format!("{own} runs ExecStop= as soon as ExecStart= has finished");
         findings.key(&STOPS_AT_ONCE, at, ("Service", "ExecStop"), message);
     }
     let watchdog = loaded.last("Service", "WatchdogSec").and_then(|a| values::span(&a.value));
@@ -270,11 +271,11 @@ fn exec(findings: &mut Findings<'_>, at: usize, service: &Service, a: &Assignmen
     }
 }
 
-/// Programs with a language of their own, in which `$` has a meaning.
+/// Programs with their own language, in which `$` has a meaning.
 const LANGUAGES: &[&str] =
     &["awk", "gawk", "mawk", "jq", "sed", "perl", "php", "ruby", "grep", "egrep", "psql", "node"];
 
-/// The script of `sh -c SCRIPT`.
+/// Returns the script of a command of the form `sh -c SCRIPT`.
 fn script(command: &Command) -> Option<&Word> {
     let program = command.program.rsplit('/').next().unwrap_or_default();
     if !matches!(program, "sh" | "bash" | "dash" | "ksh" | "zsh") {
@@ -284,7 +285,7 @@ fn script(command: &Command) -> Option<&Word> {
     command.argv.get(flag + 2)
 }
 
-/// A shell that stays in front of the program.
+/// Checks for a shell that remains the main process instead of executing the program.
 fn shell(findings: &mut Findings<'_>, at: usize, service: &Service, a: &Assignment, script: Option<&Word>) {
     let Some(script) = script else { return };
     let loaded = &findings.unit(at).loaded;
@@ -306,7 +307,7 @@ fn shell(findings: &mut Findings<'_>, at: usize, service: &Service, a: &Assignme
     findings.say(&SHELL, at, at_word(a, script, message.to_owned()));
 }
 
-/// The last piece of a script is a program that runs, not the end of a loop or a word of the shell.
+/// Returns whether the last part of a script runs a program, as opposed to a shell keyword or builtin.
 fn is_command(piece: &str) -> bool {
     let first = piece.split_whitespace().next().unwrap_or_default();
     !matches!(first, "done" | "fi" | "esac" | "}" | ")" | "wait" | "true" | "false" | "exit" | ":" | "echo")
@@ -328,7 +329,7 @@ fn dollars(findings: &mut Findings<'_>, at: usize, a: &Assignment, word: &Word, 
             }
             Dollar::Literal if !script && !foreign => {
                 let name = variable(&word.text[range.start..]);
-                // With blanks in it the word is a text of whatever language the program has.
+                // A word with spaces is probably text in the program's own language.
                 let meant =
                     |name: &String| is_set(findings, at, name) || !word.text.contains(char::is_whitespace);
                 if let Some(name) = name.filter(|name| is_variable(findings, at, name) && meant(name)) {
@@ -349,7 +350,7 @@ fn dollars(findings: &mut Findings<'_>, at: usize, a: &Assignment, word: &Word, 
     }
 }
 
-/// This unit or systemd gives this variable a value.
+/// Returns whether this unit or systemd sets the variable.
 fn is_set(findings: &Findings<'_>, at: usize, name: &str) -> bool {
     const OF_ALL: &[&str] =
         &["HOME", "USER", "LOGNAME", "SHELL", "PATH", "LANG", "MAINPID", "HOSTNAME", "PWD"];
@@ -357,19 +358,19 @@ fn is_set(findings: &Findings<'_>, at: usize, name: &str) -> bool {
     OF_ALL.contains(&name) || words.iter().any(|(_, word)| word.text.starts_with(&format!("{name}=")))
 }
 
-/// It is called as variables of the environment are, or is one.
+/// Returns whether `name` looks like an environment variable or is known to be one.
 fn is_variable(findings: &Findings<'_>, at: usize, name: &str) -> bool {
     !name.contains(|c: char| c.is_ascii_lowercase()) || is_set(findings, at, name)
 }
 
-/// A script gives this variable a value itself.
+/// Returns whether the script assigns the variable itself.
 fn sets(script: &str, name: &str) -> bool {
     [format!("{name}="), format!("for {name} "), format!("read {name}")]
         .iter()
         .any(|text| script.contains(text))
 }
 
-/// The name behind a dollar in this text: `$NAME` or `${NAME}`.
+/// Returns the variable name after the first `$` in `text`, as in `$NAME` or `${NAME}`.
 fn variable(text: &str) -> Option<String> {
     let behind = &text[text.find('$')? + 1..];
     let name: String = behind

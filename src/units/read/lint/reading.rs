@@ -1,4 +1,4 @@
-//! What systemd does not read as it was meant.
+//! Pitfalls in parsing: lines, keys, values and dependencies that systemd ignores or misreads.
 
 use super::super::super::release::Release;
 use super::super::graph::{DEPENDENCIES, RESTARTS, TYPES};
@@ -88,7 +88,7 @@ fn key(findings: &mut Findings<'_>, at: usize, assignment: &Assignment) {
     findings.say(pitfall, at, diagnostic);
 }
 
-/// Keys with a truth in every release; others learn more words with time.
+/// The keys that are boolean in every release. Other boolean keys gain further values over time.
 const BOOLEANS: &[&str] = &[
     "RemainAfterExit",
     "DefaultDependencies",
@@ -129,7 +129,7 @@ fn value(findings: &mut Findings<'_>, at: usize, a: &Assignment) {
             let mut diagnostic =
                 a.whole(Severity::Error, format!("systemd {release} ignores {}={value}", a.key));
             if let Some((_, since)) = TYPES.iter().find(|(name, _)| *name == value && a.key == "Type") {
-                diagnostic.message += ": the type is \"simple\", without a notify socket";
+                diagnostic.message += ": the service runs as Type=simple, without a notify socket";
                 diagnostic.hint = Some(format!("it was added in systemd {since}"));
             } else {
                 diagnostic.hint =

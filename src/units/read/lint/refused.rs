@@ -1,4 +1,4 @@
-//! Units that systemd loads and then refuses to start, whatever asks for them.
+//! Finds units that systemd loads but refuses to start.
 
 use super::super::Loaded;
 use super::super::specifiers::unescape;
@@ -37,7 +37,7 @@ pub fn unit(findings: &mut Findings<'_>, at: usize) {
     names(findings, at);
 }
 
-/// How many commands a service may have, and how it may be restarted.
+/// Checks the number of `ExecStart=` commands, and `Restart=` on a one-shot.
 fn commands(findings: &mut Findings<'_>, at: usize) {
     let unit = findings.unit(at);
     let Some(service) = &unit.service else { return };
@@ -46,7 +46,7 @@ fn commands(findings: &mut Findings<'_>, at: usize) {
         let diagnostic = starts[1].0.at_value(
             Severity::Error,
             starts[1].1.range.clone(),
-            format!("only Type=oneshot allows a second ExecStart= (here: {})", service.kind),
+            format!("only Type=oneshot allows a second ExecStart= (this unit has Type={})", service.kind),
         );
         findings.say(&REFUSED, at, diagnostic);
     }
@@ -58,7 +58,7 @@ fn commands(findings: &mut Findings<'_>, at: usize) {
         if ends {
             diagnostic.message =
                 format!("{name} has only ExecStop=, and nothing keeps it active until the stop");
-            diagnostic.hint = Some("RemainAfterExit=yes".to_owned());
+            diagnostic.hint = Some("add RemainAfterExit=yes".to_owned());
         }
         findings.say(&REFUSED, at, diagnostic);
     }
@@ -68,7 +68,7 @@ fn commands(findings: &mut Findings<'_>, at: usize) {
     }
 }
 
-/// What a one-shot may not have.
+/// Checks that a one-shot does not have `RestartForceExitStatus=`.
 fn forced(findings: &mut Findings<'_>, at: usize) {
     let unit = findings.unit(at);
     let oneshot = unit.service.as_ref().is_some_and(|service| service.kind == "oneshot");
@@ -78,7 +78,7 @@ fn forced(findings: &mut Findings<'_>, at: usize) {
     }
 }
 
-/// A mount is called as the place where it is.
+/// Checks that a mount, automount or swap unit is named after its path.
 fn place(findings: &mut Findings<'_>, at: usize) {
     let loaded = &findings.unit(at).loaded;
     let (section, key) = match &*loaded.name.kind {
@@ -91,13 +91,13 @@ fn place(findings: &mut Findings<'_>, at: usize) {
     let stem = loaded.name.full.rsplit_once('.').map_or("", |(stem, _)| stem);
     let named = if stem == "-" { String::new() } else { unescape(stem) };
     if assignment.value.starts_with('/') && written != named {
-        let mut diagnostic = assignment.whole(Severity::Error, format!("the unit's name implies /{named}"));
-        diagnostic.hint = Some(format!("systemd-escape --path --suffix={} /{written}", loaded.name.kind));
+        let mut diagnostic = assignment.whole(Severity::Error, format!("this path does not match the unit's name, which implies /{named}"));
+        diagnostic.hint = Some(format!("rename the unit to the output of systemd-escape --path --suffix={} /{written}", loaded.name.kind));
         findings.say(&REFUSED, at, diagnostic);
     }
 }
 
-/// A timer or path unit without anything that triggers it.
+/// Checks that a timer or path unit has a valid trigger.
 fn triggers(
     findings: &mut Findings<'_>,
     at: usize,
@@ -108,7 +108,7 @@ fn triggers(
     let loaded = &findings.unit(at).loaded;
     let mut lines = loaded.assignments.iter().filter(|a| a.section == section && a.key.starts_with(begin));
     if !lines.any(|a| valid(loaded, a)) {
-        let message = format!("nothing triggers {}", loaded.name.full);
+        let message = format!("{} has no valid trigger", loaded.name.full);
         findings.say(&REFUSED, at, findings.graph.about(at, message));
     }
 }
@@ -122,7 +122,7 @@ fn timer(loaded: &Loaded, a: &Assignment) -> bool {
     }
 }
 
-/// A socket is nothing without the service behind it.
+/// Checks that a socket unit's service exists.
 fn service(findings: &mut Findings<'_>, at: usize) {
     let graph = findings.graph;
     let loaded = &graph.units[at].loaded;
@@ -131,7 +131,7 @@ fn service(findings: &mut Findings<'_>, at: usize) {
     let service = if accepts { format!("{stem}@.service") } else { format!("{stem}.service") };
     let service = loaded.text("Socket", "Service", &service);
     let there = |name: &str| graph.find(name).is_some() || (accepts && graph.has_file(name));
-    // systemd brings this one for whatever package brings its service.
+    // systemd ships this socket, and expects a syslog package to provide its service.
     let awaits_a_package = loaded.name.full == "syslog.socket";
     if !there(&service) && !loaded.name.is_template() && !awaits_a_package {
         let message = format!("{service} does not exist, so {} cannot be started", loaded.name.full);
@@ -139,7 +139,7 @@ fn service(findings: &mut Findings<'_>, at: usize) {
     }
 }
 
-/// Users, groups and directories that are none.
+/// Checks for invalid user names, group names and working directories.
 fn names(findings: &mut Findings<'_>, at: usize) {
     let loaded = &findings.unit(at).loaded;
     for a in &loaded.assignments {
@@ -170,7 +170,8 @@ fn is_directory(value: &str) -> bool {
     path == "~" || path.starts_with('/')
 }
 
-/// What may name a user: no colon, slash, blank or control character, no number with a sign, not too long.
+/// Returns whether `name` is a valid user or group name: no colon, slash, whitespace or control character, no
+/// leading `-`, and not too long.
 fn is_user(name: &str) -> bool {
     let wrong = |c: char| c.is_control() || c.is_whitespace() || ":/".contains(c);
     !name.contains(wrong) && !name.starts_with('-') && !matches!(name, "." | "..") && name.len() <= 256

@@ -1,4 +1,4 @@
-//! Restart, its limits, and what hangs on the failure.
+//! Pitfalls in restarts, start limits and failure hooks.
 
 use std::time::Duration;
 
@@ -51,21 +51,21 @@ const REMAINS: Pitfall = Pitfall {
     level: Level::Warning,
     means: "RemainAfterExit= is combined with Restart=. After a clean exit, the unit stays active (exited) \
             and is never restarted.",
-    remedy: "RemainAfterExit=no, unless Type=oneshot",
+    remedy: "remove RemainAfterExit=, or use Type=oneshot",
 };
 const TIMER_ONCE: Pitfall = Pitfall {
     name: "triggered-once",
     level: Level::Warning,
     means: "A timer or path unit can start only an inactive unit. With RemainAfterExit=, the unit stays \
             active and is triggered only once.",
-    remedy: "RemainAfterExit=no",
+    remedy: "remove RemainAfterExit= from the triggered service",
 };
 const KILL_SIGNAL: Pitfall = Pitfall {
     name: "kill-signal-incomplete",
     level: Level::Warning,
     means: "KillSignal=SIGKILL alone leaves the unit failed after every stop. Adding only \
             SuccessExitStatus=SIGKILL prevents the restart after a crash by SIGKILL.",
-    remedy: "KillSignal=SIGKILL with SuccessExitStatus=SIGKILL and RestartForceExitStatus=SIGKILL",
+    remedy: "combine KillSignal=SIGKILL with SuccessExitStatus=SIGKILL and RestartForceExitStatus=SIGKILL",
 };
 const STEPS_ALONE: Pitfall = Pitfall {
     name: "steps-alone",
@@ -79,7 +79,7 @@ const OLD_LIMIT: Pitfall = Pitfall {
     level: Level::Note,
     means: "StartLimitBurst= and StartLimitInterval= still work in [Service], but StartLimitIntervalSec= \
             does not. Renaming the key without moving it to [Unit] disables it.",
-    remedy: "[Unit] StartLimitIntervalSec= and StartLimitBurst=",
+    remedy: "set StartLimitIntervalSec= and StartLimitBurst= in [Unit] instead",
 };
 
 pub const ALL: &[&Pitfall] = &[
@@ -96,7 +96,7 @@ pub const ALL: &[&Pitfall] = &[
     &OLD_LIMIT,
 ];
 
-/// A fault shorter than this is common: a host that boots, a name server that restarts.
+/// Faults shorter than this are common, for example while a host boots or a name server restarts.
 const HICCUP: Duration = Duration::from_secs(2);
 
 pub fn unit(findings: &mut Findings<'_>, at: usize) {
@@ -127,7 +127,7 @@ pub fn unit(findings: &mut Findings<'_>, at: usize) {
     {
         let other = &edge.name;
         if graph.release.0 >= 254 {
-            let message = format!("{other} is started at every crash of {own}, not only when restarts stop");
+            let message = format!("{other} is started at every crash of {own}, not only when systemd stops restarting it");
             findings.say(&ON_FAILURE_OFTEN, at, graph.at(edge, message));
         } else if !service.limit_is_reached() {
             let message = format!("{own} is restarted forever when it crashes, so {other} is never started");
@@ -142,7 +142,7 @@ pub fn unit(findings: &mut Findings<'_>, at: usize) {
     }
 }
 
-/// Said at the timer or path.
+/// Checks for a service that can be triggered only once. The finding is reported at the timer or path unit.
 fn triggered_once(findings: &mut Findings<'_>, at: usize) {
     let graph = findings.graph;
     let loaded = &graph.units[at].loaded;
@@ -169,13 +169,13 @@ fn limit(findings: &mut Findings<'_>, at: usize) {
     let own = graph.name(at);
     let restart = ("Service", "Restart");
     let Some((starts, interval)) = service.limit else {
-        // Counted by another unit that it waits for and that gives up, or a program that only sleeps.
+        // Restarts may be limited by a one-shot that this unit waits for.
         let counted = graph.edges_from(at, &["Wants", "Requires"]).filter_map(|edge| edge.to).any(|other| {
             graph.is_after(at, other)
                 && graph.units[other].service.as_ref().is_some_and(|s| s.kind == "oneshot")
         });
         let loaded = &graph.units[at].loaded;
-        // Or by woodward, which its units ask before each start.
+        // In generated units, woodward limits the restarts.
         let counted = counted || loaded.last("X-Woodward", "Path").is_some();
         if service.delay.is_zero() && service.kind != "oneshot" && !counted && !loaded.only_sleeps() {
             let message = format!("{own} is restarted endlessly without a pause");
@@ -190,7 +190,7 @@ fn limit(findings: &mut Findings<'_>, at: usize) {
             "StartLimitIntervalSec"
         };
         let message = format!(
-            "{starts} starts take at least {}, but the limit's interval is {}: it is never reached",
+            "{starts} starts take at least {}, but the start limit's interval is only {}, so the limit is never reached",
             show(service.delay.saturating_mul(starts)),
             show(interval)
         );
@@ -199,9 +199,9 @@ fn limit(findings: &mut Findings<'_>, at: usize) {
     let over = service.delay.saturating_mul(starts);
     if service.limit_is_reached() && over < HICCUP && service.kind != "oneshot" {
         let message = if over.is_zero() {
-            format!("a momentary fault uses up {starts} starts: {own} stays failed")
+            format!("even a momentary fault uses up the start limit of {starts} starts, after which {own} stays failed")
         } else {
-            format!("a fault that lasts {} uses up {starts} starts: {own} stays failed", show(over))
+            format!("a fault that lasts {} uses up the start limit of {starts} starts, after which {own} stays failed", show(over))
         };
         findings.key(&LIMIT_AT_ONCE, at, restart, message);
     }

@@ -1,4 +1,5 @@
-//! `ExecStart=` is no shell: what would be syntax there is an argument of the program here.
+//! Finds shell syntax in command lines. systemd does not use a shell, so the program receives such syntax as
+//! arguments.
 
 use super::super::quoting::{Command, Word};
 use super::super::text::Assignment;
@@ -15,15 +16,15 @@ const SHELL_SYNTAX: Pitfall = Pitfall {
 
 pub const ALL: &[&Pitfall] = &[&SHELL_SYNTAX];
 
-/// Programs that take names of files and no patterns.
+/// Programs that take file names and do not expand patterns themselves.
 const TAKES_FILES: &[&str] =
     &["rm", "cp", "mv", "ls", "cat", "chmod", "chown", "chgrp", "touch", "mkdir", "ln"];
 
-/// Words that only a shell knows as commands.
+/// Commands that exist only in a shell.
 const BUILTINS: &[&str] =
     &["cd", "export", "source", ".", "exec", "set", "umask", "ulimit", "eval", "if", "for", "while"];
 
-/// What is wrong with the words of a command line that is no script itself.
+/// Checks the words of a command line that does not run a shell script.
 pub fn command(findings: &mut Findings<'_>, at: usize, a: &Assignment, command: &Command) {
     let Some(program) = command.argv.first() else { return };
     let mut say = |word: &Word, message: String, hint: &str| {
@@ -35,27 +36,27 @@ pub fn command(findings: &mut Findings<'_>, at: usize, a: &Assignment, command: 
     let assigns =
         command.program.split_once('=').is_some_and(|(name, _)| !name.is_empty() && !name.contains('/'));
     if assigns {
-        let hint = format!("Environment={}", command.program);
+        let hint = format!("set the variable with Environment={}", command.program);
         return say(program, format!("systemd looks for a program called \"{}\"", command.program), &hint);
     }
     if BUILTINS.contains(&&*command.program) {
-        let hint = if name == "cd" { "WorkingDirectory=" } else { "" };
+        let hint = if name == "cd" { "use WorkingDirectory=" } else { "" };
         return say(program, format!("`{name}` is shell syntax or a shell builtin, not a program"), hint);
     }
     for (index, word) in command.argv.iter().enumerate().skip(1) {
         let written = &a.value[word.range.clone()];
         let last = index + 1 == command.argv.len();
-        // In quotes it is meant as it stands.
+        // A quoted word is meant literally.
         if written != word.text && !written.contains('$') {
             continue;
         }
         if let Some(hint) = syntax(&word.text, last, name) {
-            return say(word, format!("{name} gets {} as an argument", word.text), hint);
+            return say(word, format!("there is no shell, so {name} receives {} as a literal argument", word.text), hint);
         }
     }
 }
 
-/// What a word would be to a shell, and what helps here.
+/// Returns a hint if `word` would be syntax in a shell.
 fn syntax(word: &str, last: bool, program: &str) -> Option<&'static str> {
     const SCRIPT: &str = "wrap the whole line in /bin/sh -c '...'";
     const COMMENT: &str = "put the comment on its own line";
@@ -85,14 +86,14 @@ fn syntax(word: &str, last: bool, program: &str) -> Option<&'static str> {
     }
 }
 
-/// `>`, `2>&1`, `>>/var/log/app.log`.
+/// Returns whether `word` is a redirection, such as `>`, `2>&1` or `>>/var/log/app.log`.
 fn redirects(word: &str) -> bool {
     let arrow = word.trim_start_matches(|c: char| c.is_ascii_digit() || c == '&');
     let target = arrow.trim_start_matches(['>', '<']);
     arrow != target && (target.is_empty() || target.starts_with(['/', '&']))
 }
 
-/// `${NAME:-default}` and its like.
+/// Returns whether `word` uses shell parameter expansion, such as `${NAME:-default}`.
 fn has_default(word: &str) -> bool {
     word.match_indices("${").any(|(at, _)| {
         let behind = word[at + 2..].trim_start_matches(|c: char| c.is_ascii_alphanumeric() || c == '_');

@@ -1,4 +1,4 @@
-//! Each pitfall once, and next to it what helps.
+//! Tests that each pitfall is found, and that its remedy removes it.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,8 @@ use super::super::{SearchPath, UnitGraph};
 use super::lint;
 use crate::units::Release;
 
-/// Units as text: `# NAME` begins one, every unit is asked for. What is found: `NAME:LINE:COLUMN PITFALL`.
+/// Lints units given as text, in which `# NAME` begins each unit. Returns the findings as
+/// `NAME:LINE:COLUMN PITFALL`.
 fn found(release: u32, text: &str) -> Vec<String> {
     let mut search_path = SearchPath::default();
     let directory = search_path.directory("");
@@ -25,12 +26,12 @@ fn found(release: u32, text: &str) -> Vec<String> {
     lint(&UnitGraph::new(&search_path, &names, Release(release))).iter().map(place).collect()
 }
 
-/// A service that runs, quietly: what is tried stands in the lines given for `[Unit]` and `[Service]`.
+/// Returns a service without pitfalls, plus the given lines for `[Unit]` and `[Service]`.
 fn unit(name: &str, unit: &str, service: &str) -> String {
     format!("# {name}\n[Unit]\n{unit}\n[Service]\n{service}\nType=exec\nExecStart=/bin/program\n")
 }
 
-/// A provider that crashes and is restarted every five seconds.
+/// Returns a service for others to depend on, which is restarted five seconds after a crash.
 fn provider(more: &str) -> String {
     unit("p.service", "StartLimitIntervalSec=0", &format!("Restart=always\nRestartSec=5\n{more}"))
 }
@@ -44,7 +45,7 @@ fn each_pitfall_is_found_and_its_remedy_helps() {
     let all = |key: &str| format!("# all.target\n[Unit]\n{key}=p.service d.service\n");
     let timer = "# s.timer\n[Timer]\nOnCalendar=daily\n";
     let restarts = "StartLimitIntervalSec=99\nStartLimitBurst=9";
-    // The release, units with the pitfall, where it is, units without it.
+    // Each case has a release, units with the pitfall, the expected finding, and units without the pitfall.
     let cases: &[(u32, String, &str, String)] = &[
         (252, s("Restart=no\nExecStop=/bin/a 'b"), "s.service:5:17 unreadable", s("ExecStop=/bin/a 'b'")),
         (252, s("Wants-to=x"), "s.service:4:1 unknown-key", s("X-Wants-to=x")),
@@ -309,7 +310,7 @@ fn each_pitfall_is_found_and_its_remedy_helps() {
         named.insert(name);
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-    // Those of the verifier have a test of their own.
+    // The verifier's pitfalls have their own test.
     named.extend(super::verifier::ALL.iter().map(|pitfall| pitfall.name));
     let all: BTreeSet<&str> = super::all().map(|pitfall| pitfall.name).collect();
     assert_eq!(named, all, "pitfalls without a case, or the other way round");
@@ -404,7 +405,7 @@ fn values_are_judged_by_the_kind_that_the_manual_gives_them() {
         let found = found(252, &unit("s.service", "", line));
         assert!(found.iter().any(|finding| finding.ends_with(" bad-value")), "{line}: {found:?}");
     }
-    // What a younger release takes is not known here.
+    // The additional values that newer releases accept are not known, so they are not reported.
     assert_eq!(found(257, &unit("s.service", "", "PrivateTmp=disconnected")), Vec::<String>::new());
 }
 
@@ -423,7 +424,7 @@ fn units_that_exclude_each_other_are_no_circle() {
     let circle = |text: &str| found(252, text).iter().any(|finding| finding.ends_with(" order-circle"));
     assert!(circle(&pair("")));
     assert!(!circle(&pair("Conflicts=OTHER.service")));
-    // What comes with targets that exclude each other does not meet either.
+    // Nor do units that are pulled in by conflicting targets.
     let targets = "# day.target\n[Unit]\nWants=day.service\nConflicts=night.target\n\
                    # night.target\n[Unit]\nWants=night.service\n";
     assert!(!circle(&(pair("") + targets)));

@@ -1,4 +1,4 @@
-//! What becomes of one unit when another ends.
+//! Pitfalls in dependencies: what happens to one unit when another exits or restarts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -113,7 +113,7 @@ pub fn unit(findings: &mut Findings<'_>, at: usize) {
             "BindsTo" | "Requisite"
                 if service.kind == "oneshot" && !service.remains && graph.is_after(at, to) =>
             {
-                let message = format!("{other} has already exited by then, so {own} never starts");
+                let message = format!("{other} is a one-shot that is inactive once it has finished, so {own} never starts");
                 findings.say(&BINDS_TO_ENDED, at, graph.at(edge, message));
             }
             "BindsTo" if delayed && !service.delay.is_zero() && !upheld(findings, at, to) => {
@@ -151,7 +151,7 @@ pub fn unit(findings: &mut Findings<'_>, at: usize) {
     target(findings, at);
 }
 
-/// The runtime directories that go with a service.
+/// Returns the runtime directories that systemd removes when the service stops.
 fn directories(graph: &UnitGraph, at: usize) -> Vec<(Assignment, String)> {
     let loaded = &graph.units[at].loaded;
     let keeps = loaded.text("Service", "RuntimeDirectoryPreserve", "no") == "yes";
@@ -164,7 +164,7 @@ fn directories(graph: &UnitGraph, at: usize) -> Vec<(Assignment, String)> {
         .collect()
 }
 
-/// Who has each of them, in the order of the graph.
+/// Maps each runtime directory to the units that use it, in graph order.
 pub fn by_directory(graph: &UnitGraph) -> BTreeMap<String, Vec<usize>> {
     let mut found: BTreeMap<String, Vec<usize>> = BTreeMap::new();
     for at in 0..graph.units.len() {
@@ -187,7 +187,7 @@ fn shared_directory(findings: &mut Findings<'_>, at: usize) {
     }
 }
 
-/// Said at the target.
+/// Checks whether one service's crash restarts a whole target. The finding is reported at the target.
 fn target(findings: &mut Findings<'_>, at: usize) {
     let graph = findings.graph;
     if graph.units[at].loaded.name.kind != "target" {
@@ -210,19 +210,19 @@ fn target(findings: &mut Findings<'_>, at: usize) {
     }
 }
 
-/// The other unit starts this one again.
+/// Returns whether `by` starts `at` again through `Upholds=`.
 fn upheld(findings: &Findings<'_>, at: usize, by: usize) -> bool {
     findings.graph.edges_from(by, &["Upholds"]).any(|edge| edge.to == Some(at))
 }
 
 impl Findings<'_> {
-    /// It is meant to end: nothing would start it again.
+    /// Returns whether the service has `Restart=no`, so that staying down is intended.
     fn never_restarted(&self, at: usize) -> bool {
         self.unit(at).service.as_ref().is_some_and(|service| service.restart == "no")
     }
 }
 
-/// A start can fail: it is more than a fork.
+/// Returns whether the start can fail, because it involves more than a fork.
 fn can_fail(findings: &Findings<'_>, at: usize, service: &Service) -> bool {
     let loaded = &findings.unit(at).loaded;
     let forks = matches!(&*service.kind, "simple" | "idle") || service.kind == "exec" && loaded.only_sleeps();
@@ -232,7 +232,8 @@ fn can_fail(findings: &Findings<'_>, at: usize, service: &Service) -> bool {
             .any(|key| !loaded.commands("Service", key).is_empty())
 }
 
-/// How often these other units may start one within a time, because they are restarted themselves.
+/// Checks whether propagated restarts can exhaust the unit's start limit, and whether unloading resets that
+/// limit.
 fn limits(findings: &mut Findings<'_>, at: usize) {
     let graph = findings.graph;
     let Some((starts, interval)) = graph.units[at].service.as_ref().and_then(|service| service.limit) else {
@@ -284,7 +285,7 @@ fn limits(findings: &mut Findings<'_>, at: usize) {
     }
 }
 
-/// How often `part` fits into `whole`.
+/// Returns how often `part` fits into `whole`.
 fn times(whole: Duration, part: Duration) -> u64 {
     if whole == INFINITY {
         return u64::MAX;
@@ -296,14 +297,14 @@ fn unneeded(findings: &mut Findings<'_>, at: usize) {
     let graph = findings.graph;
     let loaded = &graph.units[at].loaded;
     let stops = loaded.last("Unit", "StopWhenUnneeded");
-    // Other kinds of units are pulled in by devices, sleep and the like.
+    // Other unit types may be pulled in by devices, suspend and similar events.
     let service = graph.units[at].service.is_some() && !loaded.name.is_template();
     if stops.and_then(|a| values::boolean(&a.value)) != Some(true) || !service {
         return;
     }
     if graph.naming(at, &["Wants", "Requires", "Requisite", "BindsTo", "Upholds"]).next().is_none() {
         let message =
-            format!("none of these units wants {}, so it is stopped as soon as it starts", graph.name(at));
+            format!("no known unit wants or requires {}, so it is stopped as soon as it starts", graph.name(at));
         findings.key(&STOPS_UNNEEDED, at, ("Unit", "StopWhenUnneeded"), message);
     }
 }

@@ -1,4 +1,4 @@
-//! What `systemd-analyze verify` says, as findings: it is systemd itself that reads the units there.
+//! Converts the output of `systemd-analyze verify` to findings.
 
 use super::super::UnitGraph;
 use super::{Finding, Level, Pitfall};
@@ -31,21 +31,23 @@ const NO_PROGRAM_HERE: Pitfall = Pitfall {
     remedy: "install the program before the unit",
 };
 
-/// Those that the verifier finds.
+/// The pitfalls that come from `systemd-analyze verify`.
 pub const ALL: &[&Pitfall] = &[&REFUSES, &WARNS, &NO_PROGRAM, &NO_PROGRAM_HERE];
 
-/// A line of the verifier, as `SYSTEMD_LOG_TARGET=console-prefixed` has it.
+/// A line of the verifier's output, in the format of `SYSTEMD_LOG_TARGET=console-prefixed`.
 struct Line<'t> {
-    /// 3: an error, 4: a warning, 5: a notice.
+    /// The syslog priority: 3 is an error, 4 a warning and 5 a notice.
     priority: u8,
-    /// The file, or the name of the unit.
+    /// The file or unit name that the line is about.
     about: &'t str,
     line: Option<u32>,
     message: &'t str,
 }
 
-/// What it says of the asked units besides what has been found already. `place` tells under which name the graph has a
-/// file, and whether systemd reads units where it lies.
+/// Returns the findings in the verifier's output that concern requested units and are not already in `found`.
+///
+/// `place` maps a file's path to its name in the graph, and to whether it is installed in one of systemd's
+/// directories.
 pub fn heard(
     graph: &UnitGraph,
     found: &[Finding],
@@ -75,7 +77,7 @@ pub fn heard(
             finding.unit == *name
                 && match &of_file {
                     Some((file, line)) => at.is_some_and(|at| at.file == *file && at.line == *line),
-                    // What is refused as a whole has been said by whatever is wrong with it.
+                    // An existing error already explains why the whole unit is rejected.
                     None => !missing && finding.pitfall.level == Level::Error,
                 }
         };
@@ -106,7 +108,8 @@ pub fn heard(
     heard
 }
 
-/// `<28>/etc/systemd/system/a.service:3: Unknown key ...` or `<27>a.service: Command ...`.
+/// Parses a line such as `<28>/etc/systemd/system/a.service:3: Unknown key ...` or `<27>a.service: Command
+/// ...`.
 fn parse(line: &str) -> Option<Line<'_>> {
     let (priority, rest) = line.strip_prefix('<')?.split_once('>')?;
     let priority = priority.parse::<u8>().ok()? % 8;
@@ -115,12 +118,12 @@ fn parse(line: &str) -> Option<Line<'_>> {
         Some((file, number)) => (file, number.parse().ok()),
         None => (about, None),
     };
-    // That the whole unit is bad follows from what was said before.
+    // The final "fatal error" line only repeats the earlier ones.
     let follows = message.contains("fatal error, unit will not be started");
     (priority <= 5 && !follows).then_some(Line { priority, about: file, line: number, message })
 }
 
-/// The verifier makes up an instance for a template.
+/// Returns whether `about` refers to the unit `name`. For a template, the verifier invents an instance name.
 fn is_called(name: &str, about: &str) -> bool {
     let template = name.split_once('@').filter(|(_, rest)| rest.starts_with('.'));
     name == about

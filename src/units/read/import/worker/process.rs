@@ -1,4 +1,4 @@
-//! Who the process is, and what it may use.
+//! Imports a service's process settings: user, limits, standard streams, resources, capabilities and sockets.
 
 use super::super::socket;
 use super::super::text::{list, string, table};
@@ -84,7 +84,7 @@ impl Reader<'_> {
                     Ok(path) => self.set("output", table([("file", string(&path))])),
                     Err(why) => self.leave(a, why),
                 },
-                _ => self.leave(a, "output goes to the journal, a file, or nowhere"),
+                _ => self.leave(a, "a tree can send output only to the journal, to a file or to /dev/null"),
             },
         }
         let same = self.unit().loaded.last("Service", "StandardOutput").map(|a| a.value.clone());
@@ -92,10 +92,10 @@ impl Reader<'_> {
             self.take("StandardError").filter(|a| a.value != "inherit" && same.as_ref() != Some(&a.value))
             && !(error.value == "journal" && same.is_none())
         {
-            self.leave(error, "standard output and standard error go to the same place");
+            self.leave(error, "in a tree, standard error always goes to the same place as standard output");
         }
         if let Some(input) = self.take("StandardInput").filter(|a| a.value != "null") {
-            self.leave(input, "standard input is /dev/null or a pipe that stays open");
+            self.leave(input, "in a tree, standard input can only be /dev/null or a pipe that stays open");
         }
     }
 
@@ -138,8 +138,8 @@ impl Reader<'_> {
         self.capabilities();
     }
 
-    /// A tree gives a service with a user all capabilities that it lists; systemd keeps them from growing, and gives
-    /// those that are ambient.
+    /// Imports the capability sets. In a tree, a non-root service is granted every capability that it lists.
+    /// In systemd it is granted only the ambient ones, and the bounding set is just an upper limit.
     fn capabilities(&mut self) {
         let bounding = self.capability_set("CapabilityBoundingSet", true);
         let ambient = self.capability_set("AmbientCapabilities", false);
@@ -162,12 +162,13 @@ impl Reader<'_> {
         }
         if !root && bounding.is_some() && bounding != has {
             for a in loaded.many("Service", "CapabilityBoundingSet") {
-                self.leave(a, "in a tree, only a service with a `user` is granted the listed capabilities");
+                self.leave(a, "this only limits capabilities, whereas `capabilities` in a tree would grant them to the service's `user`");
             }
         }
     }
 
-    /// A set of capabilities, line by line as systemd adds them up; `None`: nothing is said. `all`: there are all at first.
+    /// Combines the lines of a capability key as systemd does, or returns `None` if there are none. `all` is
+    /// true if the set starts out full.
     fn capability_set(&mut self, key: &str, all: bool) -> Option<Vec<String>> {
         self.used("Service", key);
         let mut lines = self.unit().loaded.all("Service", key).peekable();
@@ -193,7 +194,8 @@ impl Reader<'_> {
         Some(has.map(|(name, _)| (*name).to_owned()).collect())
     }
 
-    /// systemd makes a user for each run; a tree has none of its own, and must not run it as root instead.
+    /// Imports `DynamicUser=` as a fixed user. Trees have no dynamic users, and the service must not run as
+    /// root instead.
     fn dynamic_user(&mut self) {
         let Some(dynamic) = self.take("DynamicUser").filter(|a| values::boolean(&a.value) == Some(true))
         else {
@@ -210,7 +212,7 @@ impl Reader<'_> {
                 name
             }
         };
-        self.leave(dynamic, format!("the user must exist; run `adduser --system --group {name}`"));
+        self.leave(dynamic, format!("trees have no dynamic users; create the user with `adduser --system --group {name}`"));
     }
 
     pub(super) fn sockets(&mut self) {
@@ -233,7 +235,7 @@ impl Reader<'_> {
     }
 }
 
-/// Limits that a tree has.
+/// The resource limits that a tree supports.
 const LIMITS: &[&str] = &[
     "as",
     "core",

@@ -1,4 +1,4 @@
-//! What the service runs, and in which environment.
+//! Imports a service's commands, hooks and environment.
 
 use super::super::UNWRITTEN;
 use super::super::command::{self, ImportedCommand, Variables};
@@ -12,10 +12,12 @@ use crate::units::read::graph::Service;
 use crate::units::read::quoting;
 use crate::units::read::values;
 
-/// Variables that others set too, below `Environment=`: whether a file has set them nobody can tell afterwards.
+/// The variables that are always set by someone else too. At start there is no way to tell whether an
+/// environment file set them, so they cannot be imported as defaults.
 const SHARED: &[&str] = &["PATH", "HOME", "USER", "LOGNAME", "SHELL", "LANG", "TERM"];
 
-/// Directories that systemd makes: the key, where they are, and the variable that names them.
+/// The directories that systemd creates: the key, the parent directory, and the variable that holds their
+/// paths.
 pub const DIRECTORIES: &[(&str, &str, &str)] = &[
     ("RuntimeDirectory", "/run", "RUNTIME_DIRECTORY"),
     ("StateDirectory", "/var/lib", "STATE_DIRECTORY"),
@@ -25,8 +27,8 @@ pub const DIRECTORIES: &[(&str, &str, &str)] = &[
 ];
 
 impl Reader<'_> {
-    /// In systemd a file goes over `Environment=`, in a tree it is the other way round: then what `Environment=` says
-    /// is a default that each command is given.
+    /// Imports the environment. In systemd an environment file overrides `Environment=`, but in a tree it is
+    /// the reverse. So if there are files, the `Environment=` values are passed to each command as defaults.
     pub(super) fn environment(&mut self) {
         let files = self.environment_files();
         let passed = self.words("PassEnvironment");
@@ -50,7 +52,7 @@ impl Reader<'_> {
             fixed.iter().find(|(name, _)| SHARED.contains(&&**name) && !files.is_empty() && !self.own);
         if let Some((name, _)) = shared {
             self.remarks
-                .push(format!("{name} from `Environment=` overrides the environment files here; under systemd the files override it"));
+                .push(format!("{name} from `Environment=` overrides the environment files in the tree; under systemd the files override it"));
         }
         if !files.is_empty() {
             self.set("environment_file", list(&files));
@@ -72,7 +74,7 @@ impl Reader<'_> {
         };
     }
 
-    /// systemd tells a service where it looks for its number.
+    /// Returns the value of `$PIDFILE`, which systemd sets for a service with `PIDFile=`.
     fn pid_file(&self) -> Option<String> {
         let loaded = &self.unit().loaded;
         let assignment = loaded
@@ -97,7 +99,7 @@ impl Reader<'_> {
                 Ok(path) => {
                     if !may_miss {
                         let remark =
-                            format!("{path} may be missing here; under systemd that fails the start");
+                            format!("the tree starts the service even if {path} is missing; under systemd the start fails");
                         self.remarks.push(remark);
                     }
                     files.push(format!("-{path}"));
@@ -108,7 +110,7 @@ impl Reader<'_> {
         files
     }
 
-    /// What `Environment=` says, line by line.
+    /// Returns the variables that `Environment=` assigns, in order.
     fn assigned(&mut self) -> Vec<(String, String)> {
         self.used("Service", "Environment");
         let mut pairs = Vec::new();
@@ -123,7 +125,7 @@ impl Reader<'_> {
         pairs
     }
 
-    /// What systemd tells a service of the directories that it makes for it.
+    /// Returns the variables in which systemd passes the paths of the directories that it creates.
     fn directory_variables(&self) -> Vec<(String, String)> {
         let one = |(key, root, variable): &(&str, &str, &str)| {
             let words = self.unit().loaded.words("Service", key);
@@ -135,14 +137,15 @@ impl Reader<'_> {
         DIRECTORIES.iter().filter_map(one).collect()
     }
 
-    /// systemd gives several sockets of one unit the same name, a tree gives each its own.
+    /// Returns systemd's value of `LISTEN_FDNAMES` if it contains duplicates, which a tree's own socket names
+    /// cannot reproduce.
     fn names_of_sockets(&self) -> Option<String> {
         let names = socket::names(self.graph, self.at);
         let several = names.iter().enumerate().any(|(at, name)| names[..at].contains(name));
         (several && !self.own).then(|| names.join(":"))
     }
 
-    /// The command lines of a key as commands of a tree; those that cannot be are left.
+    /// Converts the command lines of a key. Those that cannot be converted are reported and skipped.
     pub(super) fn lines_of(&mut self, key: &str) -> Vec<ImportedCommand> {
         self.used("Service", key);
         let mut found = Vec::new();
@@ -166,17 +169,17 @@ impl Reader<'_> {
     pub(super) fn commands(&mut self, service: &Service) {
         let lines = self.lines_of("ExecStart");
         let written = self.unit().loaded.commands("Service", "ExecStart").len();
-        // A second command without Type=oneshot is refused by systemd.
+        // systemd rejects a second command unless the type is `oneshot`.
         let start = if service.kind == "oneshot" {
             ImportedCommand::sequence(&lines)
         } else {
             lines.first().cloned()
         };
         if start.as_ref().is_some_and(|start| start.may_fail) && service.restarts() {
-            self.remarks.push("a failure of its command is not ignored here, despite the `-`".to_owned());
+            self.remarks.push("the tree does not ignore a failure of the command, despite the `-` prefix".to_owned());
         }
         match start.filter(|_| lines.len() == written) {
-            // Another command in its place would be a service that runs and does nothing.
+            // Do not substitute a dummy command: the service would appear to run but do nothing.
             None if written > 0 => self.set("command", UNWRITTEN),
             Some(start) => {
                 let (argv, ready) = command::without_proxy(&start.argv);
@@ -209,7 +212,7 @@ impl Reader<'_> {
         }
         posts.retain(|command| command::asked(&command.argv).is_none());
         if self.own {
-            // The mark that it has been ready: `initial_start` of its supervisor.
+            // Drop the line that records readiness for the supervisor's `initial_start`.
             posts.retain(|command| !command.argv.iter().any(|word| word == UP));
             self.left.retain(|left| !(left.key == "ExecStartPost" && left.value.contains("/up-$1")));
         }
@@ -224,7 +227,8 @@ impl Reader<'_> {
         self.hooks("after_ready", posts);
         let mut ends = self.lines_of("ExecStopPost");
         if self.own {
-            // What the proxy leaves behind, the mark that it has been started, and what its end ends.
+            // Drop woodward's own lines: the readiness proxy's cleanup, the "started" marker, and the stop of
+            // the supervisor.
             let ours = |word: &str| {
                 word.ends_with("--drain") || word.contains("/started-") || word.contains("-abort.service")
             };
