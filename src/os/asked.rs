@@ -1,4 +1,5 @@
-//! SIGTERM and SIGINT for a program that asks for them: the one signal handler there is.
+//! Delivers SIGTERM and SIGINT through a pipe, for a host program that opts in. This is woodward's only
+//! signal handler.
 
 use std::io;
 use std::os::fd::{FromRawFd, OwnedFd, RawFd};
@@ -7,11 +8,12 @@ use std::sync::atomic::{AtomicI32, Ordering};
 use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, sigaction};
 use tokio::net::unix::pipe;
 
-/// Where the handler writes; below 0: there is none yet.
+/// The pipe that the handler writes to, or a negative value if there is none yet.
 static TELL: AtomicI32 = AtomicI32::new(-1);
 
 extern "C" fn handle(_: i32) {
-    // SAFETY: plain call that a handler may do; the errno of whoever is interrupted is put back. A full pipe says enough.
+    // A full pipe already signals a stop, so errors are ignored. SAFETY: `write` is async-signal-safe, and
+    // `errno` is restored for the interrupted code.
     unsafe {
         let errno = libc::__errno_location();
         let before = *errno;
@@ -20,18 +22,19 @@ extern "C" fn handle(_: i32) {
     }
 }
 
-/// From now on these two signals do not end this program: each of them is a byte of what this returns. The last who asks
-/// hears them.
+/// Installs the handler and returns a pipe that receives one byte for each SIGTERM or SIGINT. These signals
+/// then no longer terminate the program. Only the most recent caller receives them.
 pub(crate) fn stops() -> io::Result<pipe::Receiver> {
     let (tell, told) = pipe::pipe()?;
     let action = SigAction::new(SigHandler::Handler(handle), SaFlags::SA_RESTART, SigSet::empty());
     let before = TELL.swap(into_raw(tell)?, Ordering::Relaxed);
     for signal in [Signal::SIGTERM, Signal::SIGINT] {
-        // SAFETY: the handler does what a handler may.
+        // SAFETY: the handler is async-signal-safe.
         unsafe { sigaction(signal, &action) }?;
     }
     if before >= 0 {
-        // SAFETY: nobody else has it; a handler that just writes there finds nothing, or the new one's pipe.
+        // SAFETY: nothing else owns the descriptor. A concurrent handler finds it closed, or writes to the
+        // new pipe.
         drop(unsafe { OwnedFd::from_raw_fd(before) });
     }
     Ok(told)

@@ -1,19 +1,22 @@
-//! Control groups: who belongs to a generation, and the proof that nothing of it is left.
+//! Tracks the processes of each generation in a cgroup, which also proves when none is left.
 //!
 //! ```text
-//! <own group>/woodward-<state directory's number>/acs/naming+17
-//!             │                                       └ a service: all its processes, from their first instruction
-//!             │ cgroup.kill of all, held by the keeper
-//!             └ woodward.self: keeper and daemon, while the group hands controllers down (see [`super::limits`])
+//! <own cgroup>/woodward-<state directory's device and inode>/acs/naming+17
+//!  │           │                                             └ a service: all its processes, from their first instruction
+//!  │           └ the keeper holds this cgroup.kill, which kills all services
+//!  └ woodward.self: the keeper and the daemon, while controllers are enabled for children (see [`super::limits`])
 //! ```
 //!
-//! The number is that of the generation for which the group was made. The next one goes into the same if woodward has never used
-//! its `cgroup.kill`, and nobody is left in it: making and removing groups costs more than deciding. No id has a `+` in it.
-//! A service whose stop leaves others alone has `acs/naming/17`, and the limits on `acs/naming`: they are for those who were left
-//! alone, too. The release of November 2026 had all services so; those that it has started stay there.
+//! The number after the `+` is the generation for which the cgroup was created. No service ID contains a `+`.
+//! Creating and removing cgroups is expensive, so the next generation reuses the cgroup if it is empty and
+//! woodward has never written to its `cgroup.kill`.
 //!
-//! Any writable v2 hierarchy will do, with or without controllers, so also `/sys/fs/cgroup/unified` of hybrid
-//! hosts. There is none? Then [`super::process_tree`] does what can be done with sessions and the sub-reaper.
+//! A service whose stop spares other processes uses the *nested layout* `acs/naming/17`. Its limits are on
+//! `acs/naming`, so that they also cover the spared processes. The first release (November 2026) used this
+//! layout for all services, and services that it started stay there.
+//!
+//! Any writable v2 hierarchy works, with or without controllers, including `/sys/fs/cgroup/unified` on hybrid
+//! hosts. Without one, [`super::process_tree`] falls back to sessions and the subreaper.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs::{self, File};
@@ -33,47 +36,50 @@ use super::process_tree;
 use super::stage::is_warden;
 use crate::plan::resources::without_leaf;
 
-/// Below a group that hands controllers down: for processes that belong to none of the groups below it.
+/// The leaf cgroup for a cgroup's own processes once it has enabled controllers for its children.
 const ASIDE: &str = "aside";
-/// Below the group of a unit that may make groups itself: where systemd puts all commands but the main process.
+/// The cgroup in which systemd runs the control commands of a unit with delegation.
 #[cfg(feature = "full")]
 const OF_COMMANDS: &str = ".control";
-/// Below a group in which everything was killed: for what is started in it after that.
+/// The child cgroup for processes that are started in a cgroup after it was killed.
 const AGAIN: &str = "again";
-/// Below a group whose service has ended and whose other processes are to live on, whatever daemon comes (`stop.kill = "process"`).
+/// A child cgroup that marks the remaining processes of a stopped service as spared, for all later daemons
+/// (`stop.kill = "process"`).
 const LEFT_ALONE: &str = "woodward.left-alone";
-/// The same of a failover group: they may live on as long as the keeper holds its right to run, and under no other keeper.
+/// The same marker for a failover group. Its processes are spared only while the current keeper holds a valid
+/// lease.
 const LEFT_BY_RIGHT: &str = "woodward.left-by-right";
 
-/// Between the id of a child and the number of a generation, in the name of a group.
+/// Separates the service ID from the generation number in a cgroup's name.
 pub(super) const MADE_FOR: char = '+';
 
-/// Between two looks, where the kernel does not wake us.
+/// The polling interval for changes that the kernel does not signal.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
-/// So many groups are removed after one [`Group::sum_up`].
+/// The number of cgroups that are removed between calls to [`Group::flush_cpu_stats`].
 const SUMMED_UP: u32 = 64;
 
-/// File of the state directory that tells where the groups are.
+/// The file in the state directory that records where the cgroups are.
 pub(super) const NOTE: &str = "cgroup";
 
-/// Where this woodward's groups are.
+/// The root of this woodward instance's cgroups.
 #[derive(Debug)]
 pub(super) struct Cgroups {
     root: PathBuf,
-    /// The same as `/proc/PID/cgroup` spells it.
+    /// The root's path as it appears in `/proc/PID/cgroup`.
     name: String,
 }
 
-/// The name of a woodward's directory.
+/// Returns the name of the root cgroup for a state directory, which is built from the directory's device and
+/// inode.
 pub(super) fn id_of(state: &Path) -> io::Result<String> {
     let state = fs::metadata(state)?;
     Ok(format!("woodward-{:x}-{:x}", state.dev(), state.ino()))
 }
 
 impl Cgroups {
-    /// Finds the hierarchy and makes the directory of this state directory in it. `None`: there is none that
-    /// can be used.
+    /// Finds the v2 hierarchy and creates the root cgroup for this state directory. Returns `None` if there
+    /// is no usable hierarchy.
     pub fn find(state: &Path) -> Option<Cgroups> {
         if let Some(former) = Cgroups::former(state) {
             return Some(former);
@@ -87,17 +93,18 @@ impl Cgroups {
             Err(e) if e.kind() != io::ErrorKind::AlreadyExists => return None,
             _ => {}
         }
-        // A process may be put somewhere else only by those who may write where it comes from, too.
+        // Moving a process also requires write access to the cgroup that it comes from.
         File::options().write(true).open(mount.join("cgroup.procs")).ok()?;
         File::options().write(true).open(root.join("cgroup.procs")).ok()?;
         let name = format!("{}/{id}", own.trim_end_matches('/'));
-        // What cannot be noted is found again as long as woodward is run from the same place.
+        // If this cannot be written, the cgroups are still found as long as woodward is started from the same
+        // cgroup.
         let _ = fs::write(state.join(NOTE), format!("{}\n{name}\n", root.display()));
         Some(Cgroups { root, name })
     }
 
-    /// Where an earlier woodward with this state directory had its groups, if there is still somebody in them:
-    /// it may have been run from another group.
+    /// Returns the cgroups of an earlier run with this state directory, if they still contain processes. That
+    /// run may have been started from a different cgroup.
     pub fn former(state: &Path) -> Option<Cgroups> {
         let note = fs::read_to_string(state.join(NOTE)).ok()?;
         let mut lines = note.lines();
@@ -105,14 +112,16 @@ impl Cgroups {
         (!Group::new(root.clone()).is_empty()).then_some(Cgroups { root, name })
     }
 
-    /// The keeper that these groups belong to, where `state` is only a copy of its state directory: a backup that was put beside it
-    /// would have everything killed that runs.
+    /// Returns the PID of the keeper that owns these cgroups, if `state` is only a copy of that keeper's
+    /// state directory. Running from such a copy, for example a backup, would kill all of that keeper's
+    /// services.
     pub fn served_elsewhere(&self, state: &Path) -> Option<i32> {
         if self.root.file_name()?.to_str() == id_of(state).ok().as_deref() {
             return None;
         }
         let note = fs::read(state.join(NOTE)).ok()?;
-        // Whoever removes the directory of a woodward that runs finds it made again, under another number and with the same note.
+        // A state directory that is deleted during a run is recreated with a new inode and the same location
+        // file. That is not a copy.
         let is_other = |directory: &Path| id_of(directory).ok() != id_of(state).ok();
         let serves = |keeper: &i32| {
             let directory = served_by(*keeper);
@@ -123,27 +132,29 @@ impl Cgroups {
         parents.collect::<BTreeSet<i32>>().into_iter().find(serves)
     }
 
-    /// Kills everything in all groups when a `1` is written to it.
+    /// Opens the root's `cgroup.kill`. Writing `1` to it kills all services.
     pub fn kill_file(&self) -> io::Result<OwnedFd> {
         File::options().write(true).open(self.root.join("cgroup.kill")).map(OwnedFd::from)
     }
 
-    /// The directory of all.
+    /// Returns the directory of the root cgroup.
     pub fn root(&self) -> &Path {
         &self.root
     }
 
-    /// A new group for a generation and those that follow it; it does not exist yet.
+    /// Returns a new cgroup for a generation and its successors. The directory is not created yet.
     pub fn group(&self, path: &str, generation: u64) -> Group {
         Group::new(self.above(path).join(format!("{}{MADE_FOR}{generation}", escape(last(path)))))
     }
 
-    /// The same for a service that may leave processes behind: the limits of all its generations are above them.
+    /// Like [`Cgroups::group`], but in the nested layout, for a service that may leave spared processes. The
+    /// parent cgroup holds the limits of all generations.
     pub fn group_below(&self, path: &str, generation: u64) -> Group {
         Group::made(self.as_first_release(path, generation), true)
     }
 
-    /// The groups in which an earlier daemon has started these generations. Each directory is read once: there may be thousands.
+    /// Returns the cgroups in which an earlier daemon started these generations. Each directory is read only
+    /// once, because there may be thousands of services.
     pub fn groups_of<'a>(&self, started: impl Iterator<Item = (&'a str, u64)>) -> Vec<Group> {
         let mut read: HashMap<PathBuf, HashMap<String, Made>> = HashMap::new();
         started
@@ -154,7 +165,7 @@ impl Cgroups {
                 let number = numbers.filter(|number| *number <= generation).max();
                 if made.as_first_release {
                     let first = self.group_below(path, generation);
-                    // Both are there if everybody was moved for the first release, and that did not come.
+                    // Both layouts exist if the processes were moved for a downgrade that did not happen.
                     if !first.is_empty() || (number.is_none() && first.directory().is_dir()) {
                         return first;
                     }
@@ -164,12 +175,12 @@ impl Cgroups {
             .collect()
     }
 
-    /// Where the first release has the processes of a generation.
+    /// Returns the directory of a generation in the nested layout.
     pub fn as_first_release(&self, path: &str, generation: u64) -> PathBuf {
         self.above(path).join(escape(last(path))).join(generation.to_string())
     }
 
-    /// The directory of the supervisor of a child.
+    /// Returns the cgroup directory of a service's supervisor.
     fn above(&self, path: &str) -> PathBuf {
         let mut dir = self.root.clone();
         dir.extend(path.split('/').map(escape));
@@ -177,25 +188,26 @@ impl Cgroups {
         dir
     }
 
-    /// The group of a whole tree.
+    /// Returns the cgroup of a whole tree.
     pub fn tree(&self, tree: &str) -> Group {
         Group::new(self.root.join(escape(tree)))
     }
 
-    /// Where the group of a process is, below the root: `acs/naming+17`, and what may be below it.
+    /// Returns the path of a process's cgroup relative to the root, such as `acs/naming+17` or a path below
+    /// that.
     pub fn owner(&self, pid: i32) -> Option<String> {
         let group = group_of(&pid.to_string())?;
         let rest = group.strip_prefix(&self.name)?.strip_prefix('/')?;
         Some(rest.split('/').map(unescape).collect::<Vec<_>>().join("/"))
     }
 
-    /// The same, of a directory.
+    /// Returns the path of a cgroup directory relative to the root.
     pub fn place(&self, directory: &Path) -> Option<String> {
         let parts = directory.strip_prefix(&self.root).ok()?.iter().map(|part| part.to_str().map(unescape));
         Some(parts.collect::<Option<Vec<&str>>>()?.join("/"))
     }
 
-    /// Everything that is there, each before what is below it.
+    /// Returns all existing cgroups, parents before their children.
     pub fn all(&self) -> Vec<Group> {
         let mut found = Vec::new();
         let mut todo = vec![self.root.clone()];
@@ -208,7 +220,7 @@ impl Cgroups {
     }
 }
 
-/// The state directory of a keeper: it has the file open there that it locks.
+/// Returns the state directory of a keeper, which is where its open lock file is.
 fn served_by(keeper: i32) -> Option<PathBuf> {
     let open = fs::read_dir(format!("/proc/{keeper}/fd")).ok()?.flatten();
     let lock =
@@ -216,8 +228,8 @@ fn served_by(keeper: i32) -> Option<PathBuf> {
     lock.parent().map(Path::to_owned)
 }
 
-/// Those of `all` in which somebody was [left alone](Group::leave_alone) and still is. `has_right`: whether the tree of a group is
-/// bound to a right to run that stands.
+/// Returns the cgroups in `all` that are [marked as spared](Group::mark_spared) and still contain processes.
+/// `has_lease` returns whether a cgroup's tree is bound to a valid lease.
 pub(super) fn left_alone(all: &[Group], has_right: impl Fn(&Group) -> bool) -> Vec<Group> {
     let groups = all.iter().filter_map(|mark| {
         let group = Group::new(mark.directory().parent()?.to_owned());
@@ -227,34 +239,35 @@ pub(super) fn left_alone(all: &[Group], has_right: impl Fn(&Group) -> bool) -> V
     groups.filter(|group| !group.is_empty()).collect()
 }
 
-/// What `cgroup.kill` was used for: some kernels then kill what is cloned into the group later, too.
+/// Whether a cgroup's `cgroup.kill` has been used. Some kernels then also kill processes that are cloned into
+/// the cgroup later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kills {
-    /// Nobody.
+    /// The cgroup has never been killed.
     Never,
-    /// Everybody who was there.
+    /// The cgroup has been killed.
     Used,
-    /// The same, and [`AGAIN`] was made since.
+    /// The cgroup has been killed, and [`AFTER_KILL`] has been created since.
     MadeAgain,
 }
 
-/// The directory of a generation, or of several that followed each other.
+/// The cgroup of one generation, or of several consecutive ones.
 #[derive(Clone, Debug)]
 pub(super) struct Group(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
     dir: Box<Path>,
-    /// The limits are in the directory above.
+    /// Whether the cgroup uses the nested layout, where its parent holds the limits.
     is_below: bool,
     shared: Mutex<Shared>,
 }
 
-/// What all who have a group know of it.
+/// The mutable state that all clones of a [`Group`] share.
 #[derive(Debug)]
 struct Shared {
     kills: Kills,
-    /// As long as it is.
+    /// The cgroup's open descriptors, while they are in the cache.
     open: Weak<KeptOpen>,
 }
 
@@ -282,44 +295,47 @@ impl Group {
 
     fn made(dir: PathBuf, is_below: bool) -> Group {
         let shared = Mutex::new(Shared { kills: Kills::Never, open: Weak::new() });
-        // A copy: what is cut off a longer one leaves a hole that is too small for anything.
+        // Copy the path instead of shrinking it. Shrinking would leave a hole in the heap that is too small
+        // to reuse.
         Group(Arc::new(Inner { dir: dir.as_path().into(), is_below, shared }))
     }
 
-    /// Where it is.
+    /// Returns the cgroup's directory.
     pub fn directory(&self) -> &Path {
         &self.0.dir
     }
 
-    /// For which generation it was made.
+    /// Returns the generation for which the cgroup was created.
     pub fn number(&self) -> Option<u64> {
         let name = self.directory().file_name()?.to_str()?;
         name.rsplit_once(MADE_FOR).map_or(name, |(_, number)| number).parse().ok()
     }
 
-    /// The directory that has the limits.
+    /// Returns the cgroup directory that holds the limits.
     pub fn home(&self) -> &Path {
         self.directory().parent().filter(|_| self.0.is_below).unwrap_or(self.directory())
     }
 
-    /// Opens it for a generation after the one that was there before, of whom nobody is left. `None`: it is not as a new one, for
-    /// there are groups below it, it is frozen, or the kernel may kill those who come.
+    /// Opens this empty cgroup for the next generation. Returns `None` if it cannot be reused: it has child
+    /// cgroups, it is frozen, or the kernel may kill new processes in it.
     pub fn open_again(&self) -> Option<Arc<OwnedFd>> {
         let open = self.kept_open()?;
-        // It cannot be read if somebody has removed the group.
+        // The read fails if the cgroup has been removed.
         let is_frozen = says(&open.events, b"frozen 1").ok()?;
-        // Two links: its own name, and its own dot.
+        // A directory without subdirectories has exactly two links.
         (!is_frozen && fstat(&open.directory).ok()?.st_nlink == 2).then(|| open.directory.clone())
     }
 
-    /// Its service runs: it is opened for the next generation now, if that closes no other.
+    /// Opens the cgroup of a running service ahead of its next restart, unless that would evict another one
+    /// from the cache.
     pub fn open_ahead(&self) {
         if !self.0.is_below && KeptOpen::has_room() {
             self.kept_open();
         }
     }
 
-    /// `None`: nobody is to be started in it again.
+    /// Returns the cgroup's descriptors from the cache, opening them if needed. Returns `None` if the cgroup
+    /// must not be reused.
     fn kept_open(&self) -> Option<Arc<KeptOpen>> {
         let mut shared = self.shared();
         if shared.kills != Kills::Never {
@@ -331,12 +347,12 @@ impl Group {
         Some(open)
     }
 
-    /// Somebody else may have written to its `cgroup.kill`.
+    /// Records that the cgroup's `cgroup.kill` has been used, or may have been used by another process.
     pub fn may_have_been_killed(&self) {
         self.shared().kills = Kills::Used;
     }
 
-    /// Whether that is known, or woodward has done so.
+    /// Returns whether the cgroup has been marked as killed.
     pub fn was_killed(&self) -> bool {
         self.shared().kills != Kills::Never
     }
@@ -345,13 +361,13 @@ impl Group {
         self.0.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Makes it, if need be, and opens it for a start.
+    /// Creates the cgroup if necessary, and opens its directory for a start.
     pub fn open(&self) -> io::Result<OwnedFd> {
         let mut dir = self.directory();
         let below = self.directory().join(AGAIN);
         let mut shared = self.shared();
         if shared.kills != Kills::Never {
-            // A new one below it, where the limits hold too.
+            // Use a new child cgroup, where the same limits apply.
             if std::mem::replace(&mut shared.kills, Kills::MadeAgain) == Kills::Used {
                 let _ = fs::remove_dir(&below);
             }
@@ -361,7 +377,8 @@ impl Group {
         let aside = dir.join(ASIDE);
         match fs::create_dir(dir) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => fs::create_dir_all(dir)?,
-            // The service has groups of its own below it that it limits: no process may be beside them.
+            // The service has enabled controllers for its own child cgroups, so processes must go into a
+            // leaf.
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists && hands_down(dir) => {
                 fs::create_dir_all(&aside)?;
                 dir = &aside;
@@ -372,13 +389,14 @@ impl Group {
         open_directory(dir)
     }
 
-    /// Takes in a main process and whom it has started, if nobody was ever here: the woodward that has started them had no groups,
-    /// or where they are is no longer known.
+    /// Moves a main process and its descendants into this cgroup, if the cgroup does not exist yet. This
+    /// happens if they were started without cgroups, or if the location of their cgroups has been lost.
     pub fn take_in(&self, main: i32) {
         if self.directory().is_dir() || fs::create_dir_all(self.directory()).is_err() {
             return;
         }
-        // Each before those below it: whom it starts from then on is here, too.
+        // Move each parent before its children, so that any child that it forks afterwards is already in the
+        // cgroup.
         let mut processes = vec![main];
         while let Some(pid) = processes.pop() {
             if fs::write(self.directory().join("cgroup.procs"), pid.to_string()).is_ok() {
@@ -387,7 +405,8 @@ impl Group {
         }
     }
 
-    /// Nothing but zombies in it. False too if that cannot be found out, as without a free descriptor.
+    /// Returns whether the cgroup has no live processes. Returns false if that cannot be determined, for
+    /// example without a free descriptor.
     pub fn is_empty(&self) -> bool {
         let open = self.shared().open.upgrade();
         if let Some(open) = open {
@@ -399,19 +418,20 @@ impl Group {
         }
     }
 
-    /// Its service has ended, and who is in it lives on: says so to later daemons. `by_right`: as long as the right to run stands
-    /// that it is bound to.
+    /// Marks the remaining processes of a stopped service as spared, for later daemons. With `under_lease`,
+    /// they are spared only while the lease is valid.
     pub fn leave_alone(&self, by_right: bool) {
-        // Without it the next daemon kills them.
+        // If this fails, the next daemon kills the processes.
         let _ = fs::create_dir(self.directory().join(if by_right { LEFT_BY_RIGHT } else { LEFT_ALONE }));
     }
 
-    /// Whether some daemon has said so.
+    /// Returns whether any daemon has marked the cgroup as spared.
     pub fn is_left_alone(&self) -> bool {
         [LEFT_ALONE, LEFT_BY_RIGHT].iter().any(|mark| self.directory().join(mark).is_dir())
     }
 
-    /// SIGKILL to everything in it. Kernels before 5.14 have no `cgroup.kill`.
+    /// Kills all processes in the cgroup. Before Linux 5.14 there is no `cgroup.kill`, so each one is
+    /// signalled.
     pub fn kill(&self) {
         self.may_have_been_killed();
         match fs::write(self.directory().join("cgroup.kill"), "1") {
@@ -420,31 +440,32 @@ impl Group {
         }
     }
 
-    /// The processes in it.
+    /// Returns the PIDs that are directly in the cgroup.
     pub fn processes(&self) -> Vec<i32> {
         let text = fs::read_to_string(self.directory().join("cgroup.procs")).unwrap_or_default();
         text.lines().filter_map(|pid| pid.parse().ok()).collect()
     }
 
-    /// The processes in it and below it.
+    /// Returns the PIDs in the cgroup and its descendants.
     pub fn all_processes(&self) -> Vec<i32> {
         let below = fs::read_dir(self.directory()).into_iter().flatten().flatten();
         let below = below.filter(|e| e.file_type().is_ok_and(|t| t.is_dir())).map(|e| Group::new(e.path()));
         self.processes().into_iter().chain(below.flat_map(|group| group.all_processes())).collect()
     }
 
-    /// A signal to each process in it and below it, but not to those that would pass it on to others of it.
+    /// Sends a signal to every process in the cgroup and its descendants. The wrapper processes of an
+    /// isolated service get only SIGKILL, because they would forward any other signal a second time.
     pub fn signal(&self, signal: i32) {
         for pid in self.all_processes().into_iter().filter(|&pid| signal == libc::SIGKILL || !is_warden(pid))
         {
-            // SAFETY: plain call.
+            // SAFETY: the call takes no pointers.
             unsafe { libc::kill(pid, signal) };
         }
     }
 
-    /// Returns when nothing is left; with `kill` it kills, again and again.
+    /// Waits until the cgroup is empty. With `kill`, it keeps killing the processes meanwhile.
     pub async fn emptied(&self, kill: bool) {
-        // Without a free descriptor nobody can say that nothing is left.
+        // Retry on errors. Without a free descriptor, there is no proof that the cgroup is empty.
         while self.watch(kill).await.is_err_and(|e| !is_removed(&e)) {
             tokio::time::sleep(LOOK_AGAIN).await;
         }
@@ -452,7 +473,7 @@ impl Group {
 
     async fn watch(&self, kill: bool) -> io::Result<()> {
         let events = File::open(self.directory().join("cgroup.events"))?;
-        // SAFETY: a file's descriptor stays the same and open as long as the file.
+        // SAFETY: the file owns its descriptor and keeps it open.
         let events = unsafe { AsyncFd::register_with_interest(events, Interest::PRIORITY) }?;
         while !is_empty(events.get_ref()) {
             if kill {
@@ -461,8 +482,8 @@ impl Group {
             if is_empty(events.get_ref()) {
                 break;
             }
-            // The kernel wakes us when it becomes empty; a process that was just being forked may need one
-            // more kill.
+            // The kernel signals when the cgroup becomes empty. Also poll while killing, because a process
+            // that was being forked may need another kill.
             let pause = if kill { LOOK_AGAIN } else { Duration::MAX };
             let _ = tokio::time::timeout(pause, async {
                 if let Ok(mut ready) = events.ready(Interest::PRIORITY).await {
@@ -474,7 +495,7 @@ impl Group {
         Ok(())
     }
 
-    /// Removes an empty one, and what was made below it. False: somebody is in it.
+    /// Removes an empty cgroup and its child cgroups. Returns false if it still contains processes.
     pub fn remove(&self) -> bool {
         static REMOVED: AtomicU32 = AtomicU32::new(1);
         if REMOVED.fetch_add(1, Ordering::Relaxed).is_multiple_of(SUMMED_UP) {
@@ -494,14 +515,17 @@ impl Group {
         true
     }
 
-    /// Has the kernel add up the processor time of this group and its siblings. Until somebody asks for that, all that have used some
-    /// are in one list, which it walks along for each that is removed: ten thousand took thirty times as long as a thousand.
+    /// Makes the kernel flush the CPU statistics of this cgroup and its siblings.
+    ///
+    /// Until they are read, all cgroups that have used CPU time are on one list, which the kernel walks for
+    /// each removal. Removing ten thousand cgroups took thirty times as long as removing a thousand.
     fn sum_up(&self) {
-        // Nothing but time depends on it.
+        // This is only an optimization, so errors are ignored.
         let _ = fs::read(self.home().with_file_name("cpu.stat"));
     }
 
-    /// With the directory of the limits.
+    /// Like [`Group::remove`], but also tries to remove the parent that holds the limits in the nested
+    /// layout.
     pub fn remove_all(&self) -> bool {
         let is_gone = self.remove();
         if self.0.is_below {
@@ -510,7 +534,8 @@ impl Group {
         is_gone
     }
 
-    /// Nobody comes into it any more: removes it, if need be when the last one has ended who was left alone in it.
+    /// Removes a cgroup that will not be used again. If it contains spared processes, it is removed when the
+    /// last one exits.
     pub fn retire(self) {
         if !self.remove_all() {
             tokio::spawn(async move {
@@ -530,14 +555,14 @@ fn is_empty(events: &File) -> bool {
     says(events, b"populated 1").map_or_else(|e| is_removed(&e), |populated| !populated)
 }
 
-/// Whether a `cgroup.events` has this line.
+/// Returns whether a `cgroup.events` file contains this line.
 fn says(events: &File, line: &[u8]) -> io::Result<bool> {
     let mut text = [0; 128];
     let length = events.read_at(&mut text, 0)?;
     Ok(text[..length].split(|&byte| byte == b'\n').any(|has| has == line))
 }
 
-/// Whether a file of a group could not be read because the group is no more.
+/// Returns whether an error means that the cgroup has been removed.
 fn is_removed(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENODEV))
 }
@@ -546,8 +571,11 @@ fn hands_down(dir: &Path) -> bool {
     fs::read_to_string(dir.join("cgroup.subtree_control")).is_ok_and(|given| !given.trim().is_empty())
 }
 
-/// Lets others make groups with controllers below that of this process, as a container engine does: goes into one beside them.
-/// The name of the group above both, as `/proc/PID/cgroup` has it. `None`: there is none that may be written.
+/// Delegates this process's cgroup, so that a container runtime can create child cgroups with controllers in
+/// it. This process moves into a leaf.
+///
+/// Returns the path of the delegated cgroup as `/proc/PID/cgroup` shows it, or `None` if there is no writable
+/// cgroup.
 #[cfg(feature = "full")]
 pub fn lend() -> Option<String> {
     let name = lent()?;
@@ -560,7 +588,7 @@ pub fn lend() -> Option<String> {
     Some(name)
 }
 
-/// What [`lend`] gives, or has given, in this group.
+/// Returns the path of the cgroup that [`lend`] delegates, or has delegated, for this process.
 #[cfg(feature = "full")]
 pub fn lent() -> Option<String> {
     let own = group_of("self")?;
@@ -569,18 +597,20 @@ pub fn lent() -> Option<String> {
     Some(above.map_or(own.clone(), str::to_owned))
 }
 
-/// What the groups of all generations of a child have in common, of one that [`lent`] has given.
+/// Strips the generation from a path that [`lent`] returned. The result is the same for all generations of a
+/// service.
 #[cfg(feature = "full")]
 pub fn child_of(name: &str) -> &str {
     let own = format!("/{}", std::env::var("WOODWARD_GENERATION").unwrap_or_default());
     match name.rsplit_once(MADE_FOR) {
         Some((child, number)) if !number.contains('/') => child,
-        // The first release's.
+        // This is the nested layout.
         _ => name.strip_suffix(&own).unwrap_or(name),
     }
 }
 
-/// Whether somebody is in a group that was made below what [`lend`] gave. `None`: nothing was lent.
+/// Returns whether a container's cgroup below the delegated one contains processes. Returns `None` if nothing
+/// was delegated.
 #[cfg(feature = "full")]
 pub fn has_guests() -> Option<bool> {
     let dir = mounted(&lent()?)?;
@@ -590,16 +620,16 @@ pub fn has_guests() -> Option<bool> {
     (!aside.is_empty()).then(|| guests.iter().any(|entry| !Group::new(entry.path()).is_empty()))
 }
 
-/// Waits for the end of a process, and kills everything in the group of this one, itself too.
+/// Waits until process `pid` exits, then kills everything in the delegated cgroup, including this process.
 #[cfg(feature = "full")]
 pub fn kill_with(pid: i32) {
-    // With those beside it: a container is not in the group of who stands for it.
+    // Kill the whole delegated cgroup, because the container is not in the same leaf as its wrapper.
     let group = lent().and_then(|name| Some(mounted(&name)?.join("cgroup.kill")));
     while !super::process_tree::ends_within(pid, Duration::from_secs(3600)) {}
     let _ = group.map(|kill| fs::write(kill, "1"));
 }
 
-/// Removes what an engine has left in the hierarchies of version 1 below and at this name.
+/// Removes the cgroups that a container runtime has left at and below this path in the v1 hierarchies.
 #[cfg(feature = "full")]
 pub fn clear_v1(name: &str) {
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
@@ -609,31 +639,31 @@ pub fn clear_v1(name: &str) {
         for below in fs::read_dir(&dir).into_iter().flatten().flatten() {
             let _ = fs::remove_dir(below.path());
         }
-        // And those of woodward above it that nobody is in.
+        // Also remove woodward's own parent cgroups if they are empty.
         let ours = |dir: &&Path| dir.to_string_lossy().contains("/woodward-");
         let _ = dir.ancestors().take_while(ours).try_for_each(fs::remove_dir);
     }
 }
 
-/// The directory of the group that this process itself is in.
+/// Returns the directory of this process's own cgroup.
 pub(super) fn own_directory() -> Option<PathBuf> {
     mounted(&group_of("self")?)
 }
 
-/// The directory of a group of the v2 hierarchy.
+/// Returns the directory of a cgroup in the v2 hierarchy.
 fn mounted(group: &str) -> Option<PathBuf> {
     let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
     mounts.lines().find_map(|line| {
         let (before, after) = line.split_once(" - ")?;
         let mut fields = before.split(' ').skip(3);
         let (root, at) = (fields.next()?, fields.next()?);
-        // Mounted is the part of the hierarchy below `root`.
+        // The mount exposes only the part of the hierarchy below `root`.
         let below = Path::new(group).strip_prefix(root).ok()?;
         after.starts_with("cgroup2 ").then(|| Path::new(at).join(below))
     })
 }
 
-/// How deep a directory is in the v2 hierarchy; its root, as this process sees it, is 0.
+/// Returns the depth of a directory in the v2 hierarchy. The root, as this process sees it, has depth 0.
 #[cfg(feature = "full")]
 pub(super) fn level(directory: &Path) -> Option<u32> {
     let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
@@ -646,11 +676,11 @@ pub(super) fn level(directory: &Path) -> Option<u32> {
         let inside = after.starts_with("cgroup2 ") && !root.starts_with("/..");
         inside.then(|| (depth(at), depth(root) + depth(below)))
     });
-    // The innermost mount is the one that is seen.
+    // The innermost mount is the visible one.
     levels.max().map(|(_, level)| level as u32)
 }
 
-/// What `/proc/PID/cgroup` says of the v2 hierarchy.
+/// Returns a process's cgroup v2 path from `/proc/PID/cgroup`.
 pub(super) fn group_of(pid: &str) -> Option<String> {
     let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
     groups
@@ -659,7 +689,7 @@ pub(super) fn group_of(pid: &str) -> Option<String> {
         .map(|group| group.trim_end_matches(" (deleted)").to_owned())
 }
 
-/// The kernel's own files all have a dot in their names.
+/// Escapes an ID so that it cannot collide with the kernel's cgroup files, whose names all contain a dot.
 pub(super) fn escape(id: &str) -> String {
     if id.contains('.') || id.starts_with('_') { format!("_{id}") } else { id.to_owned() }
 }
@@ -668,16 +698,16 @@ fn last(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
 
-/// The groups of a child.
+/// The existing cgroups of one service.
 #[derive(Default)]
 struct Made {
-    /// For which generations.
+    /// The generations for which a cgroup was created.
     numbers: Vec<u64>,
-    /// There is a directory for all of them, as the first release has it.
+    /// Whether the service has a directory in the nested layout.
     as_first_release: bool,
 }
 
-/// The groups of all children in a directory.
+/// Lists the cgroups in a directory, by service.
 fn made_in(dir: &Path) -> HashMap<String, Made> {
     let mut found: HashMap<String, Made> = HashMap::new();
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
@@ -685,7 +715,7 @@ fn made_in(dir: &Path) -> HashMap<String, Made> {
         let Some(name) = name.to_str() else { continue };
         match name.rsplit_once(MADE_FOR).map(|(id, number)| (id, number.parse())) {
             Some((id, Ok(number))) => found.entry(id.to_owned()).or_default().numbers.push(number),
-            // The kernel's own files have a dot in their names.
+            // Skip the kernel's own files, whose names contain a dot.
             _ if !name.contains('.') || name.starts_with('_') => {
                 found.entry(name.to_owned()).or_default().as_first_release = true;
             }
@@ -738,7 +768,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory can be made");
         let group = Group::new(dir.path().to_owned());
         let events = dir.path().join("cgroup.events");
-        // Cannot be opened by anybody, as any file without a free descriptor.
+        // A symlink loop cannot be opened, which simulates running out of descriptors.
         std::os::unix::fs::symlink("cgroup.events", &events).expect("a link can be made");
         assert!(!group.is_empty());
         let emptied = group.emptied(false);

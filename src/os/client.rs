@@ -1,12 +1,12 @@
-//! The client of the keeper: one table of slots that mirrors the keeper's, one task that reads the channel.
+//! The keeper client: a slot table that mirrors the keeper's, and one task that reads the channel.
 //!
-//! Whoever calls [`super::Os`] writes orders at once (or into a queue while the channel is full). What comes
-//! back, and what this side finds out itself (a program that is not there, a group that has become empty), is
-//! delivered by the one task, in order, and never with the lock held: a sink may call back.
+//! Calls on [`super::Os`] send their requests immediately, or queue them while the channel is full. The task
+//! delivers the keeper's reports and local events, such as a missing program or an emptied cgroup. It
+//! delivers them in order and without holding the lock, so a sink may call back into the client.
 //!
 //! ```text
-//! slot:        idle ─launch─► asked ─Running─► running ─Ended─► idle        asked ─Failed─► idle
-//! generation:  main ended ─► is anything left? ─yes─► kill until empty ─► Emptied
+//! slot:        idle ─launch─► requested ─Running─► running ─Ended─► idle        requested ─Failed─► idle
+//! generation:  main process exits ─► processes left? ─yes─► kill until empty ─► Emptied
 //! ```
 
 use std::collections::{HashMap, HashSet};
@@ -40,55 +40,57 @@ pub(super) struct Client {
     pub channel: Arc<AsyncFd<OwnedFd>>,
     pub keeper: i32,
     pub turn: Turn,
+    /// Notified when the keeper hands the log pipes to this daemon.
     pub turned: Notify,
     pub cgroups: Option<Cgroups>,
     pub held_sockets: HeldSockets,
     pub limits: Limits,
-    /// Our own program, for the stage; `None`: we are a library of another one.
+    /// This program's binary, which runs the stage. `None` if woodward is a shared library in another
+    /// program.
     pub exe: Option<Arc<OwnedFd>>,
     pub state: Mutex<Table>,
     pub inbox: mpsc::UnboundedSender<Local>,
     pub runtime: tokio::runtime::Handle,
     pub found: Vec<Found>,
-    /// Where each path is in it.
+    /// The index of each path in `found`.
     found_at: HashMap<Arc<str>, usize>,
-    /// Somebody lives on whom a stop has left alone.
+    /// Whether spared processes from an earlier run are still alive.
     pub alone: bool,
     pub lease: lease::Watch,
-    /// Hears what services have said so far.
+    /// Delivers the pending sd_notify messages.
     pub hear: OnceLock<Box<dyn Fn() + Send + Sync>>,
-    /// See [`super::Os::on_leftovers`].
+    /// The callback set by [`super::Os::on_leftovers`].
     leftovers: Mutex<Option<Arc<Hear>>>,
 }
 
-/// How a start stands whose process was killed before its first instruction.
+/// The state of a start whose process was killed before its first instruction.
 const KILLED_ON_ENTRY: State = State::Failed { step: Step::Cgroup as u8, errno: wire::KILLED_ON_ENTRY };
 
 type Hear = dyn Fn(u64, String) + Send + Sync;
 
-/// What this side tells itself.
+/// An event that the client sends to its own task.
 pub(super) enum Local {
-    /// There is something in the queue of orders.
+    /// Requests are queued because the channel is full.
     Blocked,
-    /// A start that did not get as far as the keeper.
+    /// A start failed before it reached the keeper.
     Refused(Sink, SpawnError),
-    /// Nothing of this generation is left, main process included.
+    /// All processes of this generation have exited.
     Emptied(Arc<str>, u64),
-    /// A found main process has a sink now; how it ended, if it has.
+    /// A found main process has been given a sink. Includes its exit status if it has exited.
     Adopted(u32, u64, Option<ExitStatus>),
-    /// A start that goes through the stage has come out.
+    /// The stage of a start has reported its outcome.
     Staged(u32, u64, Outcome),
-    /// The stop command of a main process that has ended is over.
+    /// A stop command has finished, and the main process exited while it ran.
     Uncommanded(Arc<str>, u64),
-    /// What was left of the generation before is gone.
+    /// The previous generation's processes are gone, so this start can proceed.
     Launch(Launch),
     /// The file systems that a start has waited for have responded.
     Prepared(Arc<str>, u64, Role, Result<PathBuf, SpawnError>),
-    /// Somebody wants to know.
+    /// A callback to run on the task.
     Call(Box<dyn FnOnce() + Send>),
 }
 
-/// Processes of a generation, by whatever means there are.
+/// The processes of a generation, tracked by cgroup or, without cgroups, by process tree.
 pub(super) enum Left {
     Group(Group),
     ProcessTree(ProcessTree),
@@ -102,7 +104,8 @@ impl Left {
         }
     }
 
-    /// Who they are, in a few words: `nginx, pid 4711, and 3 more`; none: they are ending just now.
+    /// Describes the processes briefly, as in `nginx, pid 4711, and 3 more`. Returns `None` if they are
+    /// already exiting.
     fn told(&self) -> Option<String> {
         process_tree::told(match self {
             Left::Group(group) => group.all_processes(),
@@ -110,7 +113,7 @@ impl Left {
         })
     }
 
-    /// Returns when nothing is left; with `kill` it kills, again and again.
+    /// Waits until no process is left. With `kill`, it keeps killing them meanwhile.
     pub async fn emptied(self, kill: bool) {
         match self {
             Left::Group(group) => group.emptied(kill).await,
@@ -122,14 +125,14 @@ impl Left {
 // ---- connecting -----------------------------------------------------------------------------------------------------
 
 impl Client {
-    /// Reads the snapshot, kills what no keeper knows, starts the task.
+    /// Reads the snapshot, kills processes that the keeper does not know, and starts the reader task.
     pub async fn connect(
         channel: OwnedFd,
         cgroups: Option<Cgroups>,
         limits: Limits,
     ) -> io::Result<Arc<Client>> {
         set_nonblocking(&channel)?;
-        // SAFETY: an owned descriptor stays the same and open as long as its owner.
+        // SAFETY: an `OwnedFd` keeps its descriptor open and unchanged.
         let channel = Arc::new(unsafe { AsyncFd::register(channel) }?);
         let mut buffer = vec![0; wire::MESSAGE];
         let (mut keeper, mut page, mut ended) = (0, None, false);
@@ -203,7 +206,8 @@ impl Client {
         Ok(client)
     }
 
-    /// Helpers of an earlier daemon: nobody waits for them.
+    /// Kills the helper processes of an earlier daemon and frees their slots, because nothing waits for them
+    /// any more.
     fn tidy_helpers(&self, table: &mut Table) {
         for slot in 0..table.slots.len() as u32 {
             let Slot { role, generation, stage, .. } = table.slots[slot as usize];
@@ -223,9 +227,11 @@ impl Client {
     }
 }
 
-/// Groups of an earlier run under this name: nobody knows how their services are doing, and nothing may run
-/// twice. Left are those of what was found, and those whose services have ended and left somebody behind who is to live on;
-/// whether there is one. `has_right`: whether a tree is bound to a right to run that stands.
+/// Kills and removes the cgroups of an earlier run, because the state of their services is unknown and
+/// nothing may run twice. The cgroups of found processes and of spared processes are kept.
+///
+/// `has_lease` returns whether a tree is bound to a valid lease. Returns the cgroup of each found process,
+/// and whether there are any spared processes.
 async fn sweep(cgroups: &Cgroups, found: &[Found], has_right: impl Fn(&str) -> bool) -> (Vec<Group>, bool) {
     let kept = cgroups.groups_of(found.iter().map(|f| (&*f.path, f.generation)));
     let living = found.iter().zip(&kept).filter(|(found, _)| found.ended.is_none() && found.pid > 0);
@@ -252,18 +258,18 @@ async fn sweep(cgroups: &Cgroups, found: &[Found], has_right: impl Fn(&str) -> b
 }
 
 impl Client {
-    // ---- questions --------------------------------------------------------------------------------------------------
+    // ---- queries ----
 
     pub fn found(&self) -> Vec<Found> {
         self.found.clone()
     }
 
-    /// The main process of this generation, if an earlier daemon has started it.
+    /// Returns the main process of this generation, if an earlier daemon started it.
     pub fn found_as(&self, path: &str, generation: u64) -> Option<&Found> {
         self.found_of(path).filter(|found| found.generation == generation)
     }
 
-    /// The main process that an earlier daemon has started for this path.
+    /// Returns the main process that an earlier daemon started for this path.
     pub fn found_of(&self, path: &str) -> Option<&Found> {
         self.found.get(*self.found_at.get(path)?)
     }
@@ -280,8 +286,8 @@ impl Client {
         self.lock().receiver.take().unwrap_or_else(|| mpsc::unbounded_channel().1)
     }
 
-    /// The path and the generation a process belongs to. A main process is known also when it is gone and its end has not
-    /// been looked at.
+    /// Returns the path and generation that a process belongs to. A main process is recognized even after it
+    /// has exited, until its exit has been handled.
     pub fn owner(&self, pid: i32) -> Option<(Arc<str>, u64)> {
         self.owner_by_group(pid).or_else(|| {
             let table = self.lock();
@@ -290,7 +296,8 @@ impl Client {
         })
     }
 
-    /// Whether a main process may be there whose number is not known yet. Without control groups nothing else tells whose it is.
+    /// Returns whether there may be a new process whose PID has not been reported yet. This matters only
+    /// without cgroups, where nothing else identifies its service.
     pub fn is_starting(&self) -> bool {
         self.cgroups.is_none() && self.lock().slots.iter().any(|place| place.stage == Stage::Asked)
     }
@@ -311,7 +318,8 @@ impl Client {
 
     // ---- log pipes --------------------------------------------------------------------------------------------------
 
-    /// Lets the keeper empty this pipe while the daemon is away. The number is for [`Client::withdraw`].
+    /// Registers a log pipe with the keeper, which drains it while the daemon is down. Returns the slot to
+    /// pass to [`Client::unregister_log_pipe`].
     pub fn share(&self, fifo: OwnedFd, segment: OwnedFd) -> u32 {
         let mut table = self.lock();
         let free = table.logs.iter().position(|&used| !used);
@@ -329,7 +337,7 @@ impl Client {
         slot
     }
 
-    /// The pipe is no longer there.
+    /// Unregisters a log pipe that has been closed.
     pub fn withdraw(&self, slot: u32) {
         let mut table = self.lock();
         if let Some(used) = table.logs.get_mut(slot as usize) {
@@ -338,15 +346,16 @@ impl Client {
         }
     }
 
-    /// Does this daemon read the log pipes, or the keeper?
+    /// Returns whether this daemon reads the log pipes, as opposed to the keeper.
     pub fn reads_logs(&self) -> bool {
         self.turn.is_daemons()
     }
 }
 
-// ---- the task -------------------------------------------------------------------------------------------------------
+// ---- the reader task ----
 
-/// Reads the channel until the keeper is gone or nobody needs this client any more.
+/// Handles reports and local events until the client is dropped. If the keeper dies, it continues with local
+/// events only.
 async fn serve(
     client: Weak<Client>,
     channel: Arc<AsyncFd<OwnedFd>>,
@@ -381,7 +390,7 @@ async fn serve(
     }
     if let Some(client) = client.upgrade() {
         client.unguarded().await;
-        // Whoever waits for signals learns that there will be none.
+        // Close the signal stream, so that its receiver learns that the keeper is gone.
         client.lock().signals = None;
     }
     while let (Some(local), Some(client)) = (locals.recv().await, client.upgrade()) {
@@ -390,7 +399,7 @@ async fn serve(
 }
 
 impl Client {
-    /// Obeys a message; what is answered goes back in one piece.
+    /// Handles a message from the keeper. Any replies are batched into one message.
     fn read(&self, message: &[u8], refused: &mut Option<(u32, u64)>) -> Result<(), wire::Malformed> {
         self.lock().corked = true;
         let result = self.read_records(message, refused);
@@ -419,7 +428,7 @@ impl Client {
                 }
                 Report::Ping => self.order(&mut self.lock(), &Order::Pong, Vec::new()),
                 Report::Logs if self.turn.is_daemons() => self.turned.notify_one(),
-                // We did not answer for a while.
+                // The keeper took the log pipes because this daemon did not answer. Ask for them back.
                 Report::Logs => self.order(&mut self.lock(), &Order::Logs, Vec::new()),
                 Report::Lease(standing) => self.lease.heard(standing),
                 Report::Hello { .. }
@@ -431,7 +440,7 @@ impl Client {
         Ok(())
     }
 
-    /// Something else of this name is there.
+    /// Fails a start that the keeper refused because another generation occupies the slot.
     fn refuse(&self, slot: u32, generation: u64) {
         let mut table = self.lock();
         let place = &mut table.slots[slot as usize];
@@ -445,7 +454,7 @@ impl Client {
         }
     }
 
-    /// The keeper says how a slot stands.
+    /// Handles the keeper's report of a slot's state.
     fn entry(&self, slot: u32, generation: u64, state: State, pid: i32) {
         if state == KILLED_ON_ENTRY && self.start_again(slot, generation) {
             return;
@@ -454,7 +463,8 @@ impl Client {
             let mut table = self.lock();
             let place = table.slots.get_mut(slot as usize).filter(|p| p.generation == generation);
             if let Some(place) = place.filter(|place| place.stage == Stage::Asked) {
-                // Whose words they are is known by this alone, if it has begun and ended in one moment.
+                // If the process started and exited between two reports, only this PID links its sd_notify
+                // messages to the service.
                 place.pid = pid;
             }
             drop(table);
@@ -471,7 +481,8 @@ impl Client {
         }
         match (place.followed, state) {
             (Some(followed), _) if followed == pid => place.followed = None,
-            // That of the former main process: the keeper has not heard of the other one yet.
+            // This is the exit of the previous main process. The keeper has not handled the `Follow` request
+            // yet.
             (Some(_), State::Ended(_)) => return,
             _ => {}
         }
@@ -543,23 +554,24 @@ impl Client {
         let mut table = self.lock();
         let place = &table.slots[slot as usize];
         let same = place.generation == generation && *place.path == *path && place.stage == Stage::Idle;
-        // Nobody will start it again: helpers never are, and the child may have been forgotten meanwhile.
+        // Free a slot that will not be used again: it belongs to a helper, or its service has been forgotten.
         if over && same && (role != Role::Main || !table.children.contains_key(&path)) {
             self.release(&mut table, slot);
         }
     }
 
-    /// What services have said so far. The last words of one come before its end: why, or who is the main process now.
+    /// Delivers the pending sd_notify messages. They must come before a process's exit, because they may give
+    /// the reason for it or name a new main process.
     fn hear_words(&self) {
         if let Some(hear) = self.hear.get() {
             hear();
         }
     }
 
-    /// A service has begun: what only its start needed can go.
+    /// Releases what was needed only for the start, now that the main process has executed its program.
     fn executed(&self, slot: u32) {
         if self.cgroups.is_none() {
-            // It may have spoken before its number was known.
+            // The process may have sent sd_notify messages before its PID was known.
             self.hear_words();
         }
         self.tidy();
@@ -569,14 +581,15 @@ impl Client {
         child.and_then(|child| child.group.as_ref()).inspect(|group| group.open_ahead());
     }
 
-    /// What this start executes is no longer needed.
+    /// Drops a slot's definition, and closes the keeper's copy if that is a file.
     fn undefine(&self, table: &mut Table, slot: u32) {
         if table.slots[slot as usize].defined.take().is_some_and(|defined| defined.in_file) {
             self.order(table, &Order::Undefine { slot }, Vec::new());
         }
     }
 
-    /// Whether the start goes through the stage and has not come out; then what the keeper says waits for that.
+    /// Returns true if the start is waiting for the stage's outcome. The keeper's report is then deferred
+    /// until that outcome arrives.
     fn is_on_stage(&self, place: &mut Slot, slot: u32, state: State, pid: i32) -> bool {
         if !matches!(state, State::Running | State::Ended(_)) {
             return false;
@@ -631,7 +644,8 @@ impl Client {
         }
     }
 
-    /// Emptied, now or as soon as what is left has been killed.
+    /// Handles the exit of a main process. Delivers `Emptied` immediately, or once the remaining processes
+    /// are gone.
     fn main_ended(&self, slot: u32, path: &Arc<str>, generation: u64) {
         let mut table = self.lock();
         let Some(child) = table.children.get_mut(path).filter(|c| c.generation == generation) else { return };
@@ -712,7 +726,7 @@ impl Client {
         }
     }
 
-    /// Calls the sink of a slot, without the lock.
+    /// Calls the sink of a slot without holding the lock.
     fn tell(&self, slot: u32, generation: u64, event: ProcessEvent) {
         let sink = |table: &mut Table| {
             let place = table.slots.get_mut(slot as usize).filter(|p| p.generation == generation);
@@ -736,7 +750,7 @@ impl Client {
         }
     }
 
-    /// Removes the groups of former generations.
+    /// Removes the cgroups of previous generations.
     fn tidy(&self) {
         let stale = std::mem::take(&mut self.lock().stale);
         stale.into_iter().for_each(Group::retire);
@@ -765,19 +779,19 @@ impl fmt::Debug for Client {
 }
 
 impl Client {
-    /// The end of the channel: a keeper of this program stops its services.
+    /// Closes the channel. The keeper of a host program then stops its services, unless it is configured to
+    /// keep them.
     pub fn leave(&self) {
-        // SAFETY: plain call on an open socket.
+        // SAFETY: the call takes no pointers, and the socket is open.
         unsafe { libc::shutdown(self.channel.get_ref().as_raw_fd(), libc::SHUT_RDWR) };
     }
 }
 
-/// The last one gone.
 impl Drop for Client {
     fn drop(&mut self) {
         self.leave();
     }
 }
 
-/// How long [`super::Os::connect`] waits for a keeper that says nothing.
+/// How long [`super::Os::connect`] waits for the keeper's snapshot.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(10);

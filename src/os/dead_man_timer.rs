@@ -1,14 +1,15 @@
-//! A command that does not outlive its supervisor, and a supervisor that does not outlive a freeze.
+//! Ties a command to its supervising process, and kills that process if it is frozen for too long.
 //!
 //! ```text
-//! supervisor ──► command     the supervisor dies: so does the command (PDEATHSIG)
-//!     └ a timer of the kernel kills the supervisor unless it is renewed
+//! supervisor ──► command     if the supervisor dies, so does the command (PDEATHSIG)
+//!     └ a kernel timer kills the supervisor unless it is renewed
 //! ```
 //!
-//! The kernel's timers go on while processes are frozen or stopped, and a frozen process can be killed. So when a host whose
-//! processes were frozen for longer than the timer wakes up, supervisor and command are dead already: there is no instant in which
-//! the command runs and the supervisor does not yet. What the command has forked away is not killed so; whoever has the
-//! control group does that.
+//! Kernel timers keep running while processes are frozen or stopped, and a frozen process can be killed. So
+//! when a host thaws after a freeze that outlasted the timer, the supervisor and the command are already
+//! dead. The command never runs before its supervisor has resumed.
+//!
+//! Processes that the command has forked are not killed this way. The owner of the cgroup must kill them.
 #![allow(
     clippy::disallowed_methods,
     reason = "there is no keeper here: the command is a child of this process"
@@ -31,7 +32,7 @@ use nix::sys::wait::{Id, WaitPidFlag, waitid, waitpid};
 use nix::time::ClockId;
 use nix::unistd::Pid;
 
-/// What is passed on to the command.
+/// The signals that are forwarded to the command.
 const PASSED: [Signal; 8] = [
     Signal::SIGTERM,
     Signal::SIGINT,
@@ -43,18 +44,18 @@ const PASSED: [Signal; 8] = [
     Signal::SIGWINCH,
 ];
 
-/// Their names in version 0.1.
+/// The names that these types had in version 0.1.
 #[doc(hidden)]
 pub use {BoundCommand as Guarded, DeadManTimer as Fuse};
 
-/// A timer that kills this process when it has not been renewed for so long, whatever this process does meanwhile.
+/// A kernel timer that kills this process unless it is renewed in time, whatever the process is doing.
 pub struct DeadManTimer {
     timer: Timer,
     lasts: Duration,
 }
 
 impl DeadManTimer {
-    /// Starts it: without [`DeadManTimer::renew`], this process dies after this time.
+    /// Starts the timer. This process is killed after `lasts`, unless it calls [`DeadManTimer::renew`] first.
     pub fn arm(lasts: Duration) -> io::Result<DeadManTimer> {
         let end = SigevNotify::SigevSignal { signal: Signal::SIGKILL, si_value: 0 };
         let timer = Timer::new(ClockId::CLOCK_BOOTTIME, SigEvent::new(end))?;
@@ -63,27 +64,28 @@ impl DeadManTimer {
         Ok(dead_man_timer)
     }
 
-    /// Its name in version 0.1.
+    /// The name of [`DeadManTimer::arm`] in version 0.1.
     #[doc(hidden)]
     pub fn light(lasts: Duration) -> io::Result<DeadManTimer> {
         DeadManTimer::arm(lasts)
     }
 
-    /// The time begins anew.
+    /// Restarts the countdown.
     pub fn renew(&mut self) -> io::Result<()> {
         self.timer.set(Expiration::OneShot(self.lasts.into()), TimerSetTimeFlags::empty())?;
         Ok(())
     }
 }
 
-/// A command that ends with this process. To be used by the process's first thread, before there is another.
+/// A command that is killed when this process dies. Start it from the main thread, before any other thread
+/// exists.
 pub struct BoundCommand {
     child: Child,
     signals: SignalFd,
 }
 
 impl BoundCommand {
-    /// Starts it. From here on signals to this process are for the command.
+    /// Starts the command. From now on, signals sent to this process are forwarded to it.
     pub fn start(command: &[OsString]) -> io::Result<BoundCommand> {
         let mut set = SigSet::from_iter(PASSED);
         set.add(Signal::SIGCHLD);
@@ -93,27 +95,28 @@ impl BoundCommand {
         let mut to_be = Command::new(&command[0]);
         to_be.args(&command[1..]);
         let supervisor = std::process::id();
-        // SAFETY: plain system calls, no allocation.
+        // SAFETY: the closure only makes system calls and does not allocate.
         unsafe {
             to_be.pre_exec(move || {
                 sigprocmask(SigmaskHow::SIG_SETMASK, Some(&before), None)?;
                 if libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) != 0 {
                     return Err(io::Error::last_os_error());
                 }
-                // It may have died before.
+                // The supervisor may have died before the `prctl` call.
                 if libc::getppid() as u32 != supervisor {
                     return Err(Errno::ESRCH.into());
                 }
                 Ok(())
             });
         }
-        // What it forks away comes to us when it dies.
-        // SAFETY: plain call.
+        // Become a subreaper, so that the command's orphans are reparented to this process.
+        // SAFETY: the call takes no pointers.
         unsafe { libc::prctl(libc::PR_SET_CHILD_SUBREAPER, 1) };
         Ok(BoundCommand { child: to_be.spawn()?, signals })
     }
 
-    /// Waits for so long at most and passes signals on meanwhile. Its exit code when it has ended, as a shell has it.
+    /// Waits for up to `longest` and forwards signals. If the command has exited, returns its exit code as a
+    /// shell would report it.
     pub fn wait(&mut self, longest: Duration) -> io::Result<Option<u8>> {
         let timeout = PollTimeout::try_from(longest).unwrap_or(PollTimeout::MAX);
         let mut on = [PollFd::new(self.signals.as_fd(), PollFlags::POLLIN)];
@@ -135,7 +138,7 @@ impl BoundCommand {
         }))
     }
 
-    /// Takes note of the ends of those that the command has left to us.
+    /// Reaps the command's orphans that have exited.
     fn reap(&self) {
         let peek = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
         while let Ok(ended) = waitid(Id::All, peek) {
@@ -146,11 +149,11 @@ impl BoundCommand {
         }
     }
 
-    /// Kills the command and everything that it has left behind, and returns when all is gone.
+    /// Kills the command and all its descendants, and returns when they are gone.
     pub fn kill(mut self) -> io::Result<()> {
         self.child.kill()?;
         self.child.wait()?;
-        // Each comes to us when its parent has died.
+        // Each descendant becomes a child of this process once its parent has died.
         loop {
             let own = std::process::id();
             let children = fs::read_to_string(format!("/proc/{own}/task/{own}/children"))?;

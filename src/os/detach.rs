@@ -1,18 +1,19 @@
-//! Going on without the terminal: in a session of its own, with standard error in a file.
+//! Detaches the process from its terminal, to run it in the background.
 
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 
-/// Makes a second process of this one that goes on in the background: nothing to read, output nowhere, errors in `log`.
-/// Gives the other one's number here, and `None` there. To be called while there is one thread.
+/// Forks a background process in a new session, with stdin and stdout on `/dev/null` and stderr in `log`.
+/// Returns the child's PID in the parent, and `None` in the child. Call this while the process has only one
+/// thread.
 pub fn detach(log: &File) -> io::Result<Option<i32>> {
     let null = File::options().read(true).write(true).open("/dev/null")?;
-    // SAFETY: there is one thread, so that what the second process finds is whole.
+    // SAFETY: there is only one thread, so the child's state is consistent.
     match unsafe { libc::fork() } {
         -1 => Err(io::Error::last_os_error()),
         0 => {
-            // SAFETY: plain calls on descriptors that are open.
+            // SAFETY: the calls take no pointers, and the descriptors are open.
             unsafe {
                 libc::setsid();
                 libc::dup2(null.as_raw_fd(), 0);

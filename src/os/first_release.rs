@@ -1,5 +1,7 @@
-//! Control groups as the release of November 2026 looks for them: a generation in `acs/naming/17`. That one kills what runs in
-//! any other: so, when a person goes back to it, all that runs is moved there first.
+//! Moves services into the cgroup layout of the first release (November 2026), where a generation is in
+//! `acs/naming/17`.
+//!
+//! That release kills processes in any other cgroup, so they must be moved before a downgrade to it.
 
 use std::fs;
 
@@ -7,11 +9,12 @@ use super::client::Client;
 use super::limits;
 use super::slots::Stage;
 
-/// Between two looks something may be forked, but not for ever.
+/// The maximum number of passes. A process may fork while it is being moved, so one pass is not enough.
 const LOOKS: u32 = 100;
 
 impl Client {
-    /// To be called last, before a daemon of that release takes over.
+    /// Moves all running services into the old layout. Call this last, before a daemon of the first release
+    /// takes over.
     pub fn move_back(&self) {
         let table = self.lock();
         let Some(cgroups) = &self.cgroups else { return };
@@ -20,10 +23,11 @@ impl Client {
             let Some(group) = child.and_then(|child| child.group.as_ref()) else { continue };
             let dir = cgroups.as_first_release(&place.path, place.generation);
             if group.directory() == dir || fs::create_dir_all(&dir).is_err() {
-                // What cannot be moved is started anew over there.
+                // If a service cannot be moved, the old release restarts it.
                 continue;
             }
-            // There the limits are above all generations, and are set when one is started.
+            // In the old layout the limits are on the parent of all generations, and the old release sets
+            // them only at a start.
             dir.parent().into_iter().for_each(|above| limits::copy(group.home(), above));
             for _ in 0..LOOKS {
                 let left = group.all_processes();
@@ -31,7 +35,7 @@ impl Client {
                     break;
                 }
                 for pid in left {
-                    // It may have ended.
+                    // The process may have exited.
                     let _ = fs::write(dir.join("cgroup.procs"), pid.to_string());
                 }
             }

@@ -1,4 +1,4 @@
-//! The control group of a whole tree: the one handle that reaches everything of it.
+//! The cgroup of a whole tree, which is a single handle to all of the tree's processes.
 
 use std::fs::{self, File};
 use std::io;
@@ -9,12 +9,12 @@ use super::Os;
 use super::cgroup::{Cgroups, Group};
 use super::client::Client;
 
-/// The directory above those of all children of a tree. Cheap to clone.
+/// The parent cgroup of all services in a tree. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct TreeGroup(Group);
 
 impl Os {
-    /// The control group of a tree; `None`: there are no control groups here.
+    /// Returns the cgroup of a tree, or `None` if cgroups are unavailable.
     pub fn tree_group(&self, tree: &str) -> Option<TreeGroup> {
         self.client.tree_group(tree)
     }
@@ -31,43 +31,44 @@ impl TreeGroup {
         TreeGroup(cgroups.tree(tree))
     }
 
-    /// Makes it, if need be, and opens the file that ends everything in it when a `1` is written to it.
+    /// Creates the cgroup if necessary, and opens its `cgroup.kill`. Writing `1` to that file kills all
+    /// processes of the tree.
     pub fn kill_file(&self) -> io::Result<OwnedFd> {
         fs::create_dir_all(self.0.directory())?;
         File::options().write(true).open(self.0.directory().join("cgroup.kill")).map(OwnedFd::from)
     }
 
-    /// The file that says whether somebody is in it.
+    /// Opens the `cgroup.events` file, which shows whether the cgroup contains processes.
     pub fn events_file(&self) -> io::Result<OwnedFd> {
         File::open(self.0.directory().join("cgroup.events")).map(OwnedFd::from)
     }
 
-    /// Makes it, if need be.
+    /// Creates the cgroup if it does not exist.
     pub fn make(&self) -> io::Result<()> {
         fs::create_dir_all(self.directory())
     }
 
-    /// Where it is.
+    /// Returns the cgroup's directory.
     pub fn directory(&self) -> &Path {
         self.0.directory()
     }
 
-    /// Everything in it and below it.
+    /// Returns the PIDs in the cgroup and its descendants.
     pub fn processes(&self) -> Vec<i32> {
         self.0.all_processes()
     }
 
-    /// SIGKILL to everything in it.
+    /// Sends SIGKILL to all processes of the tree.
     pub fn kill(&self) {
         self.0.kill();
     }
 
-    /// Nothing but zombies in it.
+    /// Returns whether the tree has no live processes.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Kills, again and again, and returns when nothing is left.
+    /// Keeps killing the tree's processes, and resolves when none is left.
     pub async fn cleared(&self) {
         self.0.emptied(true).await;
     }

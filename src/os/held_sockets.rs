@@ -1,17 +1,20 @@
-//! Listening sockets: opened here, held by the keeper, so that they outlive services and this daemon.
+//! Listening sockets for socket activation. The daemon opens them and the keeper holds them, so they outlive
+//! both the services and the daemon.
 //!
 //! ```text
 //! open ─Put─► keeper        next daemon: snapshot ─HeldDescriptors─► the same socket
-//!   └─ a copy here goes with every start of its service
+//!   └─ the daemon's copy is passed to the service at every start
 //! ```
 //!
-//! Other descriptors that must outlive this daemon are [kept](Os::keep) beside them, under names with [`OWN`] in front.
+//! A socket is identified by its [key](Listen::key), which is its address. So it stays open when a service is
+//! moved or the tree is applied again. Clients that connect while the service is down wait in the backlog.
 //!
-//! A socket is known by its [key](Listen::key), which is its address: a child that has moved, or a tree
-//! that was read again, finds it open. Who connects while nobody accepts waits in its backlog.
+//! Other descriptors that must outlive the daemon are [stored](Os::keep) in the same way, under names that
+//! start with [`INTERNAL_PREFIX`].
 //!
-//! Whoever a service has started may have inherited its sockets. Who is left alone by its stop (`stop.kill = "process"`) keeps the
-//! address from everybody, though it was closed here or went with a keeper: then the next start has the same socket, from there.
+//! A service's child processes may inherit its sockets. A spared process (`stop.kill = "process"`) then keeps
+//! the address in use, even after the socket was closed here or the keeper has died. In that case the next
+//! start takes the socket from that process.
 
 use std::collections::HashMap;
 use std::fs::{self, Permissions};
@@ -41,12 +44,12 @@ use super::{holders, prepare, program};
 use crate::input::hang;
 use crate::plan::{Address, Identity, Listen};
 
-/// In front of the names of what is no listening socket of a service.
+/// The name prefix of descriptors that are not a service's listening socket.
 const OWN: char = '@';
 /// Creating and removing a socket file share this purpose, so that they never overlap.
 const SOCKET_FILE: &str = "socket file";
 
-/// Sockets that are open, by name.
+/// The open sockets and other stored descriptors, by name.
 #[derive(Clone, Debug, Default)]
 pub(super) struct HeldSockets {
     open: Arc<Mutex<ByName>>,
@@ -55,7 +58,7 @@ pub(super) struct HeldSockets {
 type ByName = HashMap<Box<str>, Arc<OwnedFd>>;
 
 impl HeldSockets {
-    /// With what the keeper held.
+    /// Creates the set from the descriptors in the keeper's snapshot.
     pub fn of(found: Vec<(String, OwnedFd)>) -> HeldSockets {
         let open = found.into_iter().map(|(name, fd)| (name.into(), Arc::new(fd))).collect();
         HeldSockets { open: Arc::new(Mutex::new(open)) }
@@ -67,8 +70,8 @@ impl HeldSockets {
 }
 
 impl Os {
-    /// Opens the sockets of a program, but those that are open, after making its directories. In the order
-    /// given.
+    /// Creates the program's directories and returns its sockets in the given order, opening those that are
+    /// not open yet.
     pub fn sockets(&self, program: &Program, sockets: &[Listen]) -> Result<Vec<Arc<OwnedFd>>, SpawnError> {
         if !sockets.is_empty() {
             program::make_directories(&program.directories, &program.identity)?;
@@ -102,18 +105,18 @@ impl Os {
         sockets.iter().filter_map(|socket| open.get(&*socket.key()).cloned()).collect()
     }
 
-    /// Looks for sockets that should be open in the process of a generation that was found running: its keeper may
-    /// have been killed, and then that process is the only one that has them still.
+    /// Recovers missing sockets from the main process of a generation that was found running. If its keeper
+    /// was killed, that process has the only remaining copies.
     pub fn recover_sockets(&self, path: &str, generation: u64, sockets: &[Listen]) {
         self.client.recover_sockets(path, generation, sockets);
     }
 
-    /// Names of all open sockets.
+    /// Returns the names of all open listening sockets.
     pub fn open_sockets(&self) -> Vec<Box<str>> {
         self.client.held_sockets.lock().keys().filter(|name| !name.starts_with(OWN)).cloned().collect()
     }
 
-    /// Lets the keeper hold a descriptor for the next daemon. One of the same name is replaced.
+    /// Stores a descriptor in the keeper for the next daemon, replacing any with the same name.
     pub fn keep(&self, name: &str, fd: Arc<OwnedFd>) {
         let name = format!("{OWN}{name}");
         let order = Order::Put { name: name.as_bytes() };
@@ -121,28 +124,28 @@ impl Os {
         self.client.held_sockets.lock().insert(name.into(), fd);
     }
 
-    /// What this daemon, or the one before, lets the keeper hold.
+    /// Returns a descriptor that this daemon or an earlier one stored with [`Os::keep`].
     pub fn kept(&self, name: &str) -> Option<Arc<OwnedFd>> {
         self.client.held_sockets.lock().get(&*format!("{OWN}{name}")).cloned()
     }
 
-    /// Closes it in the keeper too, if there is one.
+    /// Closes a stored descriptor, here and in the keeper.
     pub fn drop_kept(&self, name: &str) {
         self.client.release_socket(&format!("{OWN}{name}"));
     }
 
-    /// Closes a socket, here and in the keeper; the file of a unix socket is removed. Who connects from now
-    /// on is refused; a service that has it goes on with its own copy.
+    /// Closes a socket here and in the keeper, and removes the file of a unix socket. New connections are
+    /// refused, unless a running service still has its own copy.
     pub fn close_socket(&self, name: &str) {
         self.client.close_socket(name);
     }
 }
 
-/// Returns when somebody has connected to, or written to, one of these.
+/// Resolves when a connection or a datagram arrives on one of these sockets.
 pub async fn called(sockets: &[Arc<OwnedFd>]) -> io::Result<()> {
     let mut watched = Vec::new();
     for socket in sockets {
-        // SAFETY: a descriptor behind an `Arc` stays the same and open as long as the `Arc`.
+        // SAFETY: the `Arc` keeps its descriptor open and unchanged.
         watched.push(unsafe { AsyncFd::register_with_interest(socket.clone(), Interest::READABLE) }?);
     }
     std::future::poll_fn(|context| {
@@ -156,7 +159,7 @@ pub async fn called(sockets: &[Arc<OwnedFd>]) -> io::Result<()> {
     .await
 }
 
-/// Whether somebody waits at one of these now.
+/// Returns whether a connection or a datagram is waiting on one of these sockets.
 pub fn is_called(sockets: &[Arc<OwnedFd>]) -> bool {
     use nix::poll::{PollFd, PollFlags, poll};
     use std::os::fd::AsFd;
@@ -165,7 +168,7 @@ pub fn is_called(sockets: &[Arc<OwnedFd>]) -> bool {
 }
 
 impl Listen {
-    /// Somebody has taken the file away: nobody can reach the socket any more.
+    /// Returns whether the file of a unix socket has been deleted, which makes the socket unreachable.
     fn is_removed(&self) -> bool {
         matches!(&self.address, Address::Unix(file) if fs::symlink_metadata(file).is_err())
     }
@@ -204,7 +207,7 @@ impl Client {
         Ok(socket)
     }
 
-    /// The processes that stops of this service, or of other instances of its template, have left alone.
+    /// Returns the spared processes of this service and of the other instances of its template.
     fn left_alone(&self, path: &str) -> Vec<i32> {
         let template = path.split('#').next().unwrap_or(path);
         let Some(cgroups) = &self.cgroups else {
@@ -215,7 +218,7 @@ impl Client {
             let service = place.rsplit_once('/').map_or("", |(service, _)| service);
             service.split('#').next() == Some(template)
         };
-        // The right of a failover group is looked at where it starts.
+        // Ignore the lease here. It is checked when the service starts.
         let alone = cgroup::left_alone(&cgroups.all(), |_| true);
         alone.iter().filter(is_its).flat_map(Group::all_processes).collect()
     }
@@ -266,7 +269,7 @@ impl Client {
         }
     }
 
-    /// Nothing will listen any more.
+    /// Closes all sockets at shutdown, and removes their files.
     pub fn close_sockets(&self) {
         let names: Vec<Box<str>> = self.held_sockets.lock().keys().cloned().collect();
         for file in names.iter().filter_map(|name| self.release_socket(name)) {
@@ -276,8 +279,11 @@ impl Client {
     }
 }
 
-/// The same error, and who has the address, as far as that is found within `limit`. Nobody but a person looks after those who
-/// were left `alone`; to end only some of them frees nothing.
+/// Extends an address-in-use error with the processes that hold the address, as far as they are found within
+/// `limit`.
+///
+/// Only an operator stops spared processes, so the message suggests a `kill` command for them. It does so
+/// only after a complete search, because killing some of them would not free the address.
 fn who_has(address: &Address, taken: io::Error, alone: &[i32], limit: Duration) -> io::Error {
     let (holders, all) = holders::of(address, limit);
     let alone: Vec<String> =
@@ -292,9 +298,9 @@ fn who_has(address: &Address, taken: io::Error, alone: &[i32], limit: Duration) 
     }
 }
 
-/// Copies of the sockets of a process, as far as this one may take them.
+/// Duplicates the sockets of another process, as far as permissions allow.
 fn foreign(pid: i32) -> Vec<OwnedFd> {
-    // SAFETY: plain call; the descriptor is new.
+    // SAFETY: the call takes no pointers, and the descriptor is new.
     let process = unsafe {
         let fd = libc::syscall(libc::SYS_pidfd_open, pid, 0);
         if fd < 0 {
@@ -309,7 +315,7 @@ fn foreign(pid: i32) -> Vec<OwnedFd> {
     let numbers =
         numbers.filter(is_socket).filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
     let copy = |number: i32| {
-        // SAFETY: plain call; the descriptor is new.
+        // SAFETY: the call takes no pointers, and the descriptor is new.
         unsafe {
             let fd = libc::syscall(libc::SYS_pidfd_getfd, process.as_raw_fd(), number, 0);
             (fd >= 0).then(|| OwnedFd::from_raw_fd(fd as i32))
@@ -318,7 +324,7 @@ fn foreign(pid: i32) -> Vec<OwnedFd> {
     numbers.filter_map(copy).collect()
 }
 
-/// Whether this is the socket that listens there, and not a connection made through it.
+/// Returns whether this is the socket that listens on `address`, as opposed to a connection accepted from it.
 fn is_bound(socket: &OwnedFd, address: &Address) -> bool {
     let fd = socket.as_raw_fd();
     let kind = getsockopt(socket, sockopt::SockType);
@@ -330,7 +336,7 @@ fn is_bound(socket: &OwnedFd, address: &Address) -> bool {
         Address::Stream(text) | Address::Datagram(text) => {
             let stream = matches!(address, Address::Stream(_));
             let right = if stream { accepts } else { kind == Ok(SockType::Datagram) };
-            // Of whatever kind it is: only its name is asked.
+            // `UdpSocket` is used only to read the local address, which works for any socket type.
             let bound = socket.try_clone().and_then(|copy| UdpSocket::from(copy).local_addr()).ok();
             let wanted = Address::parse(text).ok();
             right && bound.is_some() && (bound == wanted || bound == wanted.and_then(without_ipv6))
@@ -342,7 +348,7 @@ fn make(wanted: &Listen) -> io::Result<OwnedFd> {
     match &wanted.address {
         Address::Stream(text) => {
             let socket = OwnedFd::from(bound(parse(text)?, TcpListener::bind)?);
-            // Again, with the number of those who may wait.
+            // Call `listen` again to set the configured backlog.
             listen(&socket, backlog(wanted)?)?;
             Ok(socket)
         }
@@ -364,7 +370,7 @@ fn backlog(wanted: &Listen) -> io::Result<Backlog> {
     Ok(Backlog::new(wanted.backlog)?)
 }
 
-/// An internet socket; where there is no IPv6, all addresses are those of IPv4.
+/// Binds an internet socket. On a host without IPv6, the IPv6 wildcard address falls back to the IPv4 one.
 fn bound<S>(address: SocketAddr, bind: impl Fn(SocketAddr) -> io::Result<S>) -> io::Result<S> {
     match bind(address) {
         Err(e) if matches!(e.raw_os_error(), Some(libc::EAFNOSUPPORT | libc::EADDRNOTAVAIL)) => {
@@ -374,14 +380,14 @@ fn bound<S>(address: SocketAddr, bind: impl Fn(SocketAddr) -> io::Result<S>) -> 
     }
 }
 
-/// All addresses, where there is no IPv6.
+/// Returns the IPv4 wildcard address if `address` is the IPv6 wildcard.
 fn without_ipv6(address: SocketAddr) -> Option<SocketAddr> {
     let all = address.is_ipv6() && address.ip().is_unspecified();
     all.then(|| SocketAddr::from((Ipv4Addr::UNSPECIFIED, address.port())))
 }
 
-/// A unix socket that nobody but its owner and who `mode` says can connect to, from the first moment. A file
-/// that an earlier run has left is replaced; one at which somebody listens is not.
+/// Binds a unix socket whose file is never more accessible than `mode`. A stale socket file is replaced, but
+/// one that is in use is not.
 fn unix(file: &Path, mode: u32) -> io::Result<OwnedFd> {
     let address = UnixAddr::new(file)?;
     if let Some(dir) = file.parent() {
@@ -396,15 +402,15 @@ fn unix(file: &Path, mode: u32) -> io::Result<OwnedFd> {
         Err(_) => {}
     }
     let socket = socket(AddressFamily::Unix, SockType::Stream, SockFlag::SOCK_CLOEXEC, None)?;
-    // Linux makes the file with the mode of the socket itself, less the mask.
-    // SAFETY: plain call.
+    // Linux creates the file with the socket's own mode, minus the umask.
+    // SAFETY: the call takes no pointers.
     unsafe { libc::fchmod(socket.as_raw_fd(), mode & 0o777) };
     bind(socket.as_raw_fd(), &address)?;
     Ok(socket)
 }
 
-/// Whether somebody has the socket at this address, of whatever kind it is. Asked without waiting: a stopped process accepts
-/// nobody, and its queue may be full.
+/// Returns whether a socket of any type is bound to this address. The check does not block, because a stopped
+/// process accepts no connections and its backlog may be full.
 fn is_served(address: &UnixAddr) -> io::Result<bool> {
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
     let asking = socket(AddressFamily::Unix, SockType::Stream, flags, None)?;

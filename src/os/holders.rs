@@ -1,4 +1,4 @@
-//! Who has an address that a service wants.
+//! Finds the processes that are using an address that a service wants to bind.
 
 use std::collections::HashSet;
 use std::fs::{self, File};
@@ -11,18 +11,19 @@ use nix::time::{ClockId, clock_gettime};
 
 use crate::plan::Address;
 
-/// The state of a TCP socket that listens, in `/proc/net/tcp`.
+/// The state of a listening socket in `/proc/net/tcp`.
 const LISTENS: &str = "0A";
-/// The flags of a unix socket that listens, in `/proc/net/unix`.
+/// The flags of a listening socket in `/proc/net/unix`.
 const ACCEPTS: &str = "00010000";
-/// The type of a stream socket there.
+/// The type of a stream socket in `/proc/net/unix`.
 const STREAM: &str = "0001";
 
-/// Processor time that a search may take of the daemon's only thread. A machine that stands still takes none.
+/// The CPU time that a search may take on the daemon's only thread. CPU time is used so that a paused machine
+/// does not count against the limit.
 pub(super) const LIMIT: Duration = Duration::from_millis(50);
 
-/// The processes that have a socket there, as far as this one may see them, and whether these are all: a search that takes
-/// longer than `limit` ends.
+/// Returns the visible processes that have a socket on this address, and whether the search was complete. The
+/// search stops after `limit` of CPU time.
 pub(super) fn of(address: &Address, limit: Duration) -> (Vec<i32>, bool) {
     let start = processor_time();
     let in_time = || (processor_time().saturating_sub(start) < limit).then_some(());
@@ -32,11 +33,11 @@ pub(super) fn of(address: &Address, limit: Duration) -> (Vec<i32>, bool) {
 }
 
 fn processor_time() -> Duration {
-    // It fails for no thread that asks for its own.
+    // Reading the calling thread's own clock cannot fail.
     clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).map_or(Duration::MAX, Duration::from)
 }
 
-/// `None`: not `in_time`.
+/// Adds the processes that use `address` to `found`. Returns `None` if the time runs out.
 fn search(address: &Address, found: &mut Vec<i32>, in_time: &dyn Fn() -> Option<()>) -> Option<()> {
     let sockets = match address {
         Address::Stream(text) => internet(text, &["tcp", "tcp6"], Some(LISTENS), in_time)?,
@@ -48,7 +49,8 @@ fn search(address: &Address, found: &mut Vec<i32>, in_time: &dyn Fn() -> Option<
     }
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
-    // Who has many descriptors comes last: a keeper has a thousand in reserve. Kernels before 6.2 do not tell how many.
+    // Search processes with many descriptors last, since a keeper has a thousand in reserve. Linux reports
+    // the count only from 6.2 on.
     let number = |pid: i32| fs::metadata(format!("/proc/{pid}/fd")).map_or(0, |directory| directory.len());
     let sized = pids.map(|pid| in_time().map(|()| (number(pid), pid)));
     let mut sized = sized.collect::<Option<Vec<_>>>()?;
@@ -67,7 +69,7 @@ fn search(address: &Address, found: &mut Vec<i32>, in_time: &dyn Fn() -> Option<
     Some(())
 }
 
-/// Sockets as `/proc/PID/fd` calls them: those that keep others from this address.
+/// Returns the internet sockets that conflict with this address, named as in the links of `/proc/PID/fd`.
 fn internet(
     wanted: &str,
     protocols: &[&str],
@@ -85,8 +87,8 @@ fn internet(
     Some(found)
 }
 
-/// The lines of a table without its head, up to the first of another state: the kernel lists those who listen first, and there
-/// may be a million connections behind them.
+/// Returns the lines of a `/proc/net` table, without the header and up to the first line in another state.
+/// The kernel lists listening sockets first, and a million connections may follow.
 fn of_state(table: impl BufRead, state: Option<&str>) -> impl Iterator<Item = String> {
     let is_of =
         move |line: &String| state.is_none_or(|state| line.split_ascii_whitespace().nth(3) == Some(state));
@@ -107,13 +109,13 @@ fn unix(file: &Path, in_time: &dyn Fn() -> Option<()>) -> Option<HashSet<String>
         let fields: Vec<&str> = line.split_ascii_whitespace().collect();
         let inode = fields.get(6)?;
         let (_, path) = line.split_once(&format!(" {inode} "))?;
-        // Connections have the name of the socket that they came through.
+        // Skip accepted connections, which show the path of their listening socket.
         let is_one = fields.get(3) == Some(&ACCEPTS) || fields.get(4) != Some(&STREAM);
         (Path::new(path) == file && is_one).then(|| name(inode)).flatten()
     };
     let mut found = HashSet::new();
     let Ok(table) = File::open("/proc/net/unix") else { return Some(found) };
-    // A name is any bytes.
+    // A path may not be valid UTF-8.
     for line in BufReader::new(table).split(b'\n').map_while(Result::ok).skip(1) {
         in_time()?;
         found.extend(there(&String::from_utf8_lossy(&line)));
@@ -125,7 +127,7 @@ fn name(inode: &str) -> Option<String> {
     (inode != "0").then(|| format!("socket:[{inode}]"))
 }
 
-/// An address as the kernel prints it: words of the machine's order.
+/// Parses an address as the kernel prints it: hexadecimal 32-bit words in native byte order.
 fn ip_of(text: &str) -> Option<IpAddr> {
     let word = |at: usize| Some(u32::from_str_radix(text.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
     if text.len() == 8 {
@@ -156,7 +158,7 @@ mod tests {
         assert!(of(&Address::Stream(format!("127.0.0.1:{port}"))).contains(&own), "it is one of all");
         assert!(of(&Address::Stream(format!("*:{port}"))).contains(&own));
         let six = TcpListener::bind("[::1]:0").map(|six| (six.local_addr().expect("its address"), six));
-        // Some hosts have none.
+        // Some hosts have no IPv6.
         if let Ok((address, _six)) = six {
             assert!(of(&Address::Stream(address.to_string())).contains(&own));
         }

@@ -1,14 +1,14 @@
-//! The keeper of a program that has woodward as a library: that program, executed once more for this alone.
+//! Starts the keeper for a host program that embeds woodward, by executing that program a second time.
 //!
 //! ```text
-//! program ─exec of itself─► first constructor ─fork─► keeper, in a session of its own ─► services
-//!    │                           └─ ends when the keeper can be spoken to
-//!    └── channel; whatever ends the program closes it, and the keeper stops the services
+//! program ─executes itself─► constructor ─fork─► keeper, in its own session ─► services
+//!    │                          └─ exits when the keeper is ready
+//!    └── channel: it closes however the program exits, and the keeper then stops the services
 //! ```
 //!
-//! The library's constructor runs before `main`. It looks at the name that the process was given, and in every process but
-//! a keeper or a [`stage`] it does nothing else. A library that is loaded is put in front of the program's own by
-//! `LD_PRELOAD`, so that no program ever begins its work a second time.
+//! The library's constructor runs before `main` and checks `argv[0]`. It does nothing else unless the process
+//! is a keeper or a [`stage`]. If woodward is a shared library, `LD_PRELOAD` loads it into the new process
+//! first, so that the host program's own code never runs a second time.
 
 use std::ffi::{CStr, OsStr, OsString};
 use std::io::{self, Read, Write};
@@ -24,37 +24,38 @@ use woodward_keeper::{Host, TRY_AGAIN};
 
 use super::{clock, stage, sweep};
 
-/// The name of a keeper, by which the constructor knows it.
+/// The `argv[0]` by which the constructor recognizes a keeper.
 const NAME: &str = "woodward-keeper";
-/// By this variable the library is put in front of the program's own.
+/// The environment variable that loads the library ahead of the program's own libraries.
 const PRELOAD: &str = "LD_PRELOAD";
 
-/// The constructor has run: it will in the next process of this program, too.
+/// Whether the constructor has run. If it has, it also runs when this program is executed again.
 static RUNS: AtomicBool = AtomicBool::new(false);
 
 #[used]
 #[unsafe(link_section = ".init_array")]
 static FIRST: extern "C" fn() = first;
 
-/// What becomes of the state directory and of the services.
+/// What happens to the services and the state directory when the host program exits.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ways {
-    /// Services outlive the program.
+    /// The services outlive the program.
     pub(crate) keeps: bool,
-    /// The state directory is removed in the end.
+    /// The state directory is removed when the keeper exits.
     pub(crate) removes: bool,
 }
 
-/// Why there is no keeper.
+/// The reason why a keeper could not be started.
 #[derive(Debug)]
 pub(crate) enum NoKeeper {
-    /// Another program has the state directory.
+    /// Another program is using the state directory.
     Taken,
-    /// This program cannot be executed once more.
+    /// This program cannot be executed a second time.
     Impossible(io::Error),
 }
 
-/// Starts a keeper for this state directory, or finds that of an earlier program: the channel for [`super::Os::connect`].
+/// Starts a keeper for this state directory, or connects to the one that an earlier program left running.
+/// Returns the channel for [`super::Os::connect`].
 pub(crate) fn start(state: &Path, ways: Ways) -> Result<OwnedFd, NoKeeper> {
     if ways.keeps
         && let Ok(channel) = woodward_keeper::knock(state)
@@ -62,7 +63,7 @@ pub(crate) fn start(state: &Path, ways: Ways) -> Result<OwnedFd, NoKeeper> {
         return Ok(channel);
     }
     if !RUNS.load(Ordering::Relaxed) {
-        return Err(NoKeeper::Impossible(io::Error::other("the library has no constructor here")));
+        return Err(NoKeeper::Impossible(io::Error::other("the library's constructor has not run in this program")));
     }
     let (ours, theirs) = woodward_keeper::channel().map_err(NoKeeper::Impossible)?;
     let number = theirs.as_raw_fd();
@@ -77,7 +78,7 @@ pub(crate) fn start(state: &Path, ways: Ways) -> Result<OwnedFd, NoKeeper> {
     if let Some(library) = library().map_err(NoKeeper::Impossible)? {
         command.env(PRELOAD, library);
     }
-    // SAFETY: one system call, between fork and exec.
+    // SAFETY: the closure makes one system call, which is safe between fork and exec.
     unsafe {
         command.pre_exec(move || match libc::fcntl(number, libc::F_SETFD, 0) {
             0 => Ok(()),
@@ -88,15 +89,15 @@ pub(crate) fn start(state: &Path, ways: Ways) -> Result<OwnedFd, NoKeeper> {
         Ok(status) if status.success() => Ok(ours),
         Ok(status) if status.code() == Some(TRY_AGAIN.into()) => Err(NoKeeper::Taken),
         Ok(status) => Err(NoKeeper::Impossible(io::Error::other(status.to_string()))),
-        // This program has its children reaped by the kernel, or by somebody else in it.
+        // The kernel or other code in this program has already reaped the child.
         Err(error) if error.raw_os_error() == Some(libc::ECHILD) => Ok(ours),
         Err(error) => Err(NoKeeper::Impossible(error)),
     }
 }
 
-/// Waits until a keeper is gone, its control groups and its directory with it.
+/// Waits up to `within` for a keeper to exit. By then it has cleaned up its cgroups and its state directory.
 pub(crate) fn gone(keeper: i32, within: Duration) {
-    // SAFETY: plain call; the descriptor is new.
+    // SAFETY: the call takes no pointers, and the descriptor is new.
     let keeper = unsafe {
         match libc::syscall(libc::SYS_pidfd_open, keeper, 0) as i32 {
             fd if fd < 0 => return,
@@ -109,22 +110,23 @@ pub(crate) fn gone(keeper: i32, within: Duration) {
         let left = within.saturating_sub(clock::now().since(begin));
         // SAFETY: writes to `poll`.
         let looked = unsafe { libc::poll(&mut poll, 1, left.as_millis() as i32) };
-        // A signal that the program has a handler for ends no wait.
+        // Keep waiting if one of the program's signal handlers interrupted the call.
         if looked >= 0 || io::Error::last_os_error().kind() != io::ErrorKind::Interrupted {
             return;
         }
     }
 }
 
-/// Whether a process of this program can be the stage of a service: a library that was loaded is not in that process.
+/// Returns whether executing this program can run the stage. That fails for a shared library, which may not
+/// be loaded in the new process.
 pub(super) fn can_be_staged() -> bool {
     RUNS.load(Ordering::Relaxed) && library().is_ok_and(|library| library.is_none())
 }
 
-/// The file of this library, if it is one of its own and not part of the program.
+/// Returns the path of this library if it is a shared object, or `None` if it is linked into the program.
 fn library() -> io::Result<Option<PathBuf>> {
     let of = |address: *const libc::c_void| {
-        // SAFETY: all zeros is a valid value; the name is a string of the loader's, which stays.
+        // SAFETY: a zeroed `Dl_info` is valid, and the name is a C string that the loader keeps alive.
         unsafe {
             let mut info: libc::Dl_info = std::mem::zeroed();
             (libc::dladdr(address, &mut info) != 0 && !info.dli_fname.is_null()).then(|| {
@@ -132,11 +134,11 @@ fn library() -> io::Result<Option<PathBuf>> {
             })
         }
     };
-    // SAFETY: asks only.
+    // SAFETY: the calls take no pointers.
     let (headers, secure) = unsafe { (libc::getauxval(libc::AT_PHDR), libc::getauxval(libc::AT_SECURE)) };
     let (Some((own, file)), Some((program, _))) = (of(first as *const libc::c_void), of(headers as *const _))
     else {
-        // A static program.
+        // The program is statically linked.
         return Ok(None);
     };
     match own == program {
@@ -148,11 +150,11 @@ fn library() -> io::Result<Option<PathBuf>> {
     }
 }
 
-/// Before `main` of every program that has this library.
+/// Runs before `main` in every program that links this library.
 extern "C" fn first() {
     RUNS.store(true, Ordering::Relaxed);
     let mut start = [0; NAME.len() + 1];
-    // No memory is taken for those that are neither.
+    // Read into a stack buffer, so that an ordinary run of the program allocates nothing here.
     let read = std::fs::File::open("/proc/self/cmdline").and_then(|mut file| file.read(&mut start));
     let name = start.split(|byte| *byte == 0).next().unwrap_or_default();
     let is_keeper = name == NAME.as_bytes();
@@ -166,24 +168,24 @@ extern "C" fn first() {
     if is_keeper {
         keep(&words[1..]);
     } else {
-        // It comes back if something went wrong, which it has told.
+        // This returns only on failure, which it has already reported.
         stage::enter(words.into_iter().skip(2));
     }
-    // SAFETY: nothing of the program's own has begun, so nothing of it must end.
+    // SAFETY: none of the program's own code has run, so there is nothing to clean up.
     unsafe { libc::_exit(126) };
 }
 
-/// The keeper's whole life.
+/// Runs the keeper with the given command-line arguments, and exits.
 fn keep(words: &[OsString]) -> ! {
     let leave = |code: u8| -> ! {
-        // SAFETY: as above.
+        // SAFETY: none of the program's own code has run, so there is nothing to clean up.
         unsafe { libc::_exit(code.into()) }
     };
     let [state, channel, keeps, removes] = words else { leave(1) };
     let Some(channel) = channel.to_str().and_then(|text| text.parse().ok()) else { leave(1) };
     close_others(channel);
     let Ok((mut told, mut tell)) = io::pipe() else { leave(1) };
-    // SAFETY: plain calls; there is one thread.
+    // SAFETY: the process has only one thread, and the name is a valid C string.
     unsafe {
         libc::setsid();
         match libc::fork() {
@@ -192,7 +194,7 @@ fn keep(words: &[OsString]) -> ! {
             _ => {
                 drop(tell);
                 let mut code = [1];
-                // Nothing: it has died.
+                // If nothing is read, the keeper has died and the code stays 1.
                 let _ = told.read(&mut code);
                 leave(code[0])
             }
@@ -200,30 +202,30 @@ fn keep(words: &[OsString]) -> ! {
         libc::prctl(libc::PR_SET_NAME, c"woodward-keeper".as_ptr());
     }
     drop(told);
-    // SAFETY: the program has left it here for this, and nothing else knows of it.
+    // SAFETY: the host program passed this descriptor, and nothing else owns it.
     let channel = unsafe { OwnedFd::from_raw_fd(channel) };
     let state = PathBuf::from(state);
     let host = Host { state: &state, channel, keeps: keeps == "keeps" };
     let ready = || drop(tell.write_all(&[0]));
     let served = woodward_keeper::host(host, ready, || sweep(&state));
     if let Err(code) = served {
-        // Who else has the directory goes on with it.
+        // Do not remove the state directory, because another program may be using it.
         drop(tell.write_all(&[code]));
         leave(code);
     }
     if removes == "removes" {
-        // What cannot be removed lies in a directory for temporary files.
+        // Errors are ignored, because the directory is a temporary one.
         let _ = std::fs::remove_dir_all(&state);
     }
     leave(0)
 }
 
-/// What the program has not marked to be closed is nothing to the keeper.
+/// Closes the descriptors that were inherited from the host program, except stdio and the channel.
 fn close_others(channel: RawFd) {
     let open = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
     let numbers: Vec<RawFd> = open.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
     for fd in numbers.into_iter().filter(|fd| *fd > 2 && *fd != channel) {
-        // SAFETY: nothing in this process has begun that could use it.
+        // SAFETY: no code that could use the descriptor has run in this process.
         unsafe { libc::close(fd) };
     }
 }
@@ -240,13 +242,13 @@ mod tests {
         let mut keeper = Command::new("sleep").arg("1000").spawn().expect("a process");
         let (pid, over) = (keeper.id() as i32, AtomicBool::new(false));
         let handler: extern "C" fn(i32) = handle;
-        // SAFETY: the handler does nothing, and nobody else here uses this signal.
+        // SAFETY: the handler does nothing, and no other test uses this signal.
         unsafe { libc::signal(libc::SIGURG, handler as libc::sighandler_t) };
         std::thread::scope(|scope| {
             let (tell, told) = std::sync::mpsc::channel();
             let over = &over;
             let waiting = scope.spawn(move || {
-                // SAFETY: asks only.
+                // SAFETY: the call takes no arguments.
                 tell.send(unsafe { libc::pthread_self() }).expect("the test waits for it");
                 gone(pid, Duration::from_secs(3600));
                 over.load(Ordering::SeqCst)

@@ -1,5 +1,7 @@
-//! Control groups that are kept open: their services are started again without a walk through the file system, which after a
-//! quiet hour is a tenth of a restart. They are those of the first services that run, and of those that crash later.
+//! A cache of open cgroup descriptors, so that a restart needs no path lookup. After an idle hour, that
+//! lookup takes a tenth of the restart time.
+//!
+//! The cache holds the cgroups of the first services that start, and of those that crash later.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -10,21 +12,22 @@ use nix::fcntl::{FcntlArg, OFlag, fcntl, openat};
 use nix::sys::resource::{Resource, getrlimit};
 use nix::sys::stat::Mode;
 
-/// So many at once: the one that was opened first makes room. Each has two descriptors.
+/// The maximum number of cached cgroups. The oldest is evicted first. Each one uses two descriptors.
 const MOST: usize = 128;
 
 static ALL: Mutex<VecDeque<Arc<KeptOpen>>> = Mutex::new(VecDeque::new());
 
 #[derive(Debug)]
 pub(super) struct KeptOpen {
-    /// The directory.
+    /// The cgroup's directory.
     pub directory: Arc<OwnedFd>,
-    /// Its `cgroup.events`.
+    /// The cgroup's `cgroup.events` file.
     pub events: File,
 }
 
 impl KeptOpen {
-    /// Keeps a group open until others need the room, if there are descriptors to spare. `None`: it is no more.
+    /// Opens a cgroup's `cgroup.events`, and caches both descriptors if there are enough to spare. Returns
+    /// `None` if the cgroup has been removed.
     pub fn keep(directory: OwnedFd) -> Option<Arc<KeptOpen>> {
         let flags = OFlag::O_RDONLY | OFlag::O_CLOEXEC;
         let events = File::from(openat(&directory, "cgroup.events", flags, Mode::empty()).ok()?);
@@ -40,12 +43,12 @@ impl KeptOpen {
         Some(group)
     }
 
-    /// Whether another one is likely to be kept beside all that are.
+    /// Returns whether another cgroup is likely to fit without an eviction.
     pub fn has_room() -> bool {
         all().len() < allowed(limit())
     }
 
-    /// Nobody will be started there any more.
+    /// Evicts a cgroup that will not be used again.
     pub fn close(group: &Weak<KeptOpen>) {
         if group.strong_count() > 0 {
             all().retain(|open| Arc::as_ptr(open) != group.as_ptr());
@@ -57,18 +60,19 @@ fn all() -> MutexGuard<'static, VecDeque<Arc<KeptOpen>>> {
     ALL.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// How many this process can have open without missing the descriptors: none when they run out.
+/// Returns how many cgroups may be cached now. That is zero when the process is running out of descriptors.
 fn most(file: &File) -> usize {
     let limit = limit();
     let Ok(late) = i32::try_from(limit / 4 * 3) else { return MOST };
-    // The kernel gives the lowest number that is free.
+    // The kernel returns the lowest free number, so this tests whether three quarters of the descriptors are
+    // in use.
     let Ok(copy) = fcntl(file, FcntlArg::F_DUPFD_CLOEXEC(late)) else { return 0 };
-    // SAFETY: a new descriptor that nobody else knows.
+    // SAFETY: the descriptor is new and has no other owner.
     drop(unsafe { OwnedFd::from_raw_fd(copy) });
     if copy == late { allowed(limit) } else { 0 }
 }
 
-/// They have a sixteenth of all descriptors at most.
+/// Returns the cache size for a descriptor limit. The cache uses at most a sixteenth of all descriptors.
 fn allowed(limit: u64) -> usize {
     usize::try_from(limit / 32).map_or(MOST, |few| few.min(MOST))
 }

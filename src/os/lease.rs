@@ -1,17 +1,17 @@
-//! The daemon's side of the lease: the keeper holds the deadline of this node's failover groups, this side asks it to, and
-//! watches that it does.
+//! The daemon's side of the lease. The keeper enforces the deadline of this node's failover groups; this
+//! module sends it the requests and checks that it responds.
 //!
 //! ```text
 //! begin(term) ─► Began   bind(group)   arm(n, deadline) ─► Armed(n) ...                    the deadline passes ─► Fired
 //!                                        └─ no answer: HOLD/3 ► SIGCONT, HOLD × 2/3 ► kill, Unguarded, SIGKILL to the keeper
 //! ```
 //!
-//! Whoever may run is whoever has an answer: the daemon sends the next beat only when the keeper has armed the last one, so a
-//! keeper that is stopped ends the right to run as one that is dead does. What this side can do without it is to kill:
-//! it has the `cgroup.kill` of every bound group open, too. It cannot renew anything.
+//! The daemon sends the next heartbeat only after the keeper has confirmed the previous deadline. So a
+//! stopped keeper ends the lease, just as a dead one does. Without the keeper the daemon cannot renew
+//! anything. It can still kill the bound groups, because it also has their `cgroup.kill` files open.
 //!
-//! When the keeper is gone, everything bound is killed and waited for; only then the end of the channel is told, and the
-//! daemon ends.
+//! If the keeper dies, the daemon kills all bound groups and waits for them. Only then does it report the
+//! closed channel and exit.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -34,176 +34,183 @@ use super::group::TreeGroup;
 use super::socket::Descriptor;
 use super::{Os, process_tree};
 
-/// Whoever wakes so much later than it wanted to looks once more before it judges others.
+/// If a timer fires this much too late, this process was stalled. It then waits once more before it blames
+/// the keeper.
 const LATE: Duration = Duration::from_millis(50);
-/// How long the end of the channel waits for bound groups to be empty.
+/// How long to wait for the bound groups to become empty after the keeper has died.
 const EMPTY: Duration = Duration::from_secs(5);
-/// Room for a record's head and a name, in a message to the keeper.
+/// The maximum size of a group's netlink messages. It leaves space for the record header and the name in a
+/// message to the keeper.
 const ROOM: usize = MESSAGE / 2;
 
-/// Their names in version 0.1.
+/// The names that these types had in version 0.1.
 #[doc(hidden)]
 pub use {Lease as Guard, LeaseError as GuardError, LeaseEvent as GuardEvent};
 
-/// The lease, as the keeper holds it for this daemon. Cheap to clone.
+/// A handle to the lease that the keeper enforces for this daemon. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Lease {
     client: Arc<Client>,
 }
 
-/// What the keeper of this daemon held already when it began.
+/// The lease state that the keeper already had when this daemon started.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Held {
-    /// The last term that began.
+    /// The most recent term.
     pub term: Term,
-    /// When it was over and everything of it killed, on the clock of [`super::clock::lasting`]; `None`: it stands.
+    /// When the term expired and its processes were killed, on the clock of [`super::clock::lasting`]. `None`
+    /// while the term is active.
     pub fired: Option<Time>,
-    /// Its deadline; `None`: it was never armed.
+    /// The term's deadline, or `None` if it was never armed.
     pub deadline: Option<Time>,
-    /// Number of the last arming that was accepted; 0: none.
+    /// The sequence number of the last deadline that the keeper accepted, or 0 if there was none.
     pub armed: u64,
-    /// Groups that are bound, each to its term.
+    /// The bound groups, each with its term.
     pub groups: Vec<(Arc<str>, Term)>,
-    /// What the keeper has to be in time.
+    /// The features that help the keeper meet the deadline.
     pub means: Means,
 }
 
-/// What the keeper has to be in time; what it does not have was refused.
+/// The features that help the keeper meet the deadline. A feature is off if it was denied or is not in use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Means {
-    /// Its memory is locked.
+    /// The keeper's memory is locked.
     pub memory: bool,
-    /// It goes before every ordinary process.
+    /// The keeper has a real-time priority.
     pub real_time: bool,
-    /// It feeds a watchdog device.
+    /// The keeper feeds a watchdog device.
     pub watchdog: bool,
-    /// It can hold a deadline farther ahead for a while: [`Lease::lengthen`].
+    /// The keeper supports changing the lease time of an active term with [`Lease::lengthen`].
     pub lengthens: bool,
 }
 
-/// What the lease tells.
+/// A change in the state of the lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LeaseEvent {
-    /// The keeper holds this term.
+    /// The keeper has begun a term.
     Began {
-        /// Number of the term.
+        /// The number of the term.
         term: Term,
-        /// With what.
+        /// The features that help the keeper meet the deadline.
         means: Means,
     },
-    /// The keeper holds this deadline, and the renewals are sent.
+    /// The keeper has accepted a deadline and sent the renewal messages.
     Armed {
-        /// Of which term.
+        /// The term that the deadline belongs to.
         term: Term,
-        /// Number of the arming, and of all before.
+        /// The sequence number of the deadline. It also confirms all earlier ones.
         number: u64,
-        /// Renewals that the kernel refused.
+        /// The renewal messages that the kernel rejected, if any.
         refused: Option<Refusal>,
     },
-    /// The right to run is over; everything bound was killed.
+    /// The lease has expired, and all bound groups have been killed.
     Fired {
-        /// Which term.
+        /// The term that has ended.
         term: Term,
-        /// When, on the clock of [`super::clock::lasting`].
+        /// The time of the expiry, on the clock of [`super::clock::lasting`].
         at: Time,
-        /// Because the wall clock was set forward by so much; zero: not for that.
+        /// The size of the forward wall clock jump that caused the expiry, or zero if a jump was not the
+        /// cause.
         ahead: Duration,
     },
-    /// The watchdog device is not to be had: why.
+    /// The watchdog device cannot be opened, or its timeout is too long. Contains the error message.
     NoWatchdog(String),
-    /// There is no keeper any more, or none that answers; this side has killed everything bound.
+    /// The keeper has died or does not answer, so the daemon has killed all bound groups.
     Unguarded,
 }
 
-/// Renewals that were not carried out.
+/// A summary of the renewal messages that the kernel rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// How many messages.
+    /// The number of rejected messages.
     pub messages: u32,
-    /// What the kernel said to the first.
+    /// The errno of the first rejected message.
     pub errno: i32,
 }
 
-/// A message by which the keeper renews something the network sees; see [`super::net`].
+/// The netlink messages with which the keeper renews and removes a virtual address or a gate entry. See
+/// [`super::net`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Renewal {
     /// `NETLINK_ROUTE` or `NETLINK_NETFILTER`.
     pub protocol: i32,
-    /// Sent when there is a new deadline, the lifetime in all its places.
+    /// The message to send for each new deadline, with the remaining time written into its `places`.
     pub renew: Vec<u8>,
-    /// Where the lifetime is in it.
+    /// The lifetime fields in `renew`.
     pub places: Vec<Place>,
-    /// Sent when the right to run is over, whatever lifetime is left. The answer does not matter.
+    /// The message to send when the lease expires, even if some lifetime is left. Its result is ignored.
     pub end: Vec<u8>,
 }
 
-/// Where a lifetime is in a message.
+/// A lifetime field in a netlink message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {
-    /// Bytes from its beginning.
+    /// The offset from the start of the message, in bytes.
     pub at: u32,
-    /// How it is written there.
+    /// The field's unit and encoding.
     pub unit: Unit,
 }
 
-/// How a lifetime is written; always rounded down, and a message with a lifetime of none is not sent (with a `hold` under
-/// two seconds a second always is).
+/// The unit and encoding of a lifetime field.
+///
+/// Lifetimes are rounded down, and a message whose lifetime would be zero is not sent. With a lease time
+/// (`hold`) under two seconds, a lifetime in seconds is always at least one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
-    /// Four bytes in the machine's order: seconds.
+    /// Seconds, as four bytes in native byte order.
     Seconds,
-    /// Eight bytes in the network's order: milliseconds.
+    /// Milliseconds, as eight bytes in network byte order.
     Milliseconds,
 }
 
-/// Why the lease does not do it.
+/// The reason why a lease operation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum LeaseError {
-    /// The keeper is a thread of this program: it ends with what it is to watch.
+    /// The keeper is a thread of this program, so it would die together with the daemon that it must outlive.
     #[error("cannot enforce the lease: woodward is embedded in another program")]
     Library,
-    /// The keeper is gone, or does not answer.
+    /// The keeper has died or does not answer.
     #[error("cannot enforce the lease: there is no keeper")]
     Unguarded,
-    /// The group cannot be killed as a whole.
-    #[error("cannot bind {group}: {why}")]
+    /// The group's cgroup files cannot be opened, so it could not be killed as a whole.
+    #[error("cannot bind {group} to the lease: {why}")]
     Group {
-        /// Name of the group.
+        /// The name of the group.
         group: String,
-        /// What the system said.
+        /// The operating system's error.
         why: io::Error,
     },
-    /// Too many addresses and groups of the gate.
-    #[error("cannot bind {0}: its renewals are too long")]
+    /// The group's renewal messages or its name do not fit into a request.
+    #[error("cannot bind {0} to the lease: it has too many addresses, or its name is too long")]
     TooLong(String),
-    /// The keeper has as many groups as it takes.
+    /// The keeper has reached its maximum number of groups.
     #[error("cannot bind {0}: this node already has the maximum of {GROUPS} failover groups")]
     Full(String),
-    /// Something of it still runs.
-    #[error("cannot unbind {group}: processes {left:?} are left")]
+    /// The group still has processes.
+    #[error("cannot unbind {group}: processes {left:?} are still running")]
     Busy {
-        /// Name of the group.
+        /// The name of the group.
         group: String,
-        /// Process ids.
+        /// The PIDs of the remaining processes.
         left: Vec<i32>,
     },
-    /// There is no such watchdog device.
+    /// The watchdog device cannot be opened.
     #[error("cannot open the watchdog {path}: {why}")]
     Watchdog {
-        /// Path of the device.
+        /// The path of the device.
         path: String,
-        /// What the system said.
+        /// The operating system's error.
         why: io::Error,
     },
 }
 
 impl LeaseError {
-    /// What to do about it.
+    /// Returns a hint on how to fix the error, if there is one.
     pub fn hint(&self) -> Option<&'static str> {
         match self {
             LeaseError::Library => Some("run the tree with `woodward run`"),
             LeaseError::Group { why, .. } if why.kind() == io::ErrorKind::NotFound => {
-                Some("failover needs cgroup.kill: Linux 5.14 or later")
+                Some("upgrade to Linux 5.14 or later: failover needs cgroup.kill")
             }
             LeaseError::Full(_) => {
                 Some("move or stop other groups first, then run `woodward cluster forgive` for this group")
@@ -216,11 +223,11 @@ impl LeaseError {
     }
 }
 
-// ---- what is known of it here -----------------------------------------------------------------------------------------
+// ---- the daemon's copy of the lease state ----
 
-/// The client's part.
+/// Tracks the keeper's lease reports, and kills the bound groups if the keeper fails.
 pub(super) struct Watch {
-    /// Our own keeper; `None`: it is a thread of this program, or not our parent.
+    /// A pidfd of the keeper, or `None` if the keeper is a thread of this program or is not its parent.
     keeper: Option<OwnedFd>,
     held: Option<Held>,
     known: Mutex<Known>,
@@ -230,7 +237,7 @@ struct Known {
     standing: Standing,
     hold: Duration,
     groups: BTreeMap<Arc<str>, Bound>,
-    /// The keeper is gone or was given up.
+    /// The keeper has died, or the daemon has given up on it.
     unguarded: bool,
     events: UnboundedSender<LeaseEvent>,
     receiver: Option<UnboundedReceiver<LeaseEvent>>,
@@ -238,22 +245,22 @@ struct Known {
     watchdog: Option<Watchdog>,
 }
 
-/// A device that is to be fed while something is bound.
+/// A watchdog device that the keeper should feed while any group is bound.
 struct Watchdog {
     path: PathBuf,
     timeout: Duration,
-    /// The keeper was given it, or it was not to be had, and that was told.
+    /// The device has been passed to the keeper, or the failure to open it has been reported.
     asked: bool,
 }
 
 struct Bound {
-    /// `None`: there are no control groups.
+    /// The group's cgroup, or `None` without cgroups.
     group: Option<TreeGroup>,
     kill: Option<File>,
 }
 
 impl Watch {
-    /// `keeper`: its process id; `standing`, `bound`: from the snapshot.
+    /// Creates the tracker from the keeper's PID and the lease state in its snapshot.
     pub fn new(
         keeper: i32,
         standing: Option<Standing>,
@@ -295,7 +302,7 @@ impl Watch {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The keeper says how it stands.
+    /// Handles a lease status report from the keeper, and emits an event for each change.
     pub fn heard(&self, standing: Standing) {
         let mut known = self.lock();
         let before = std::mem::replace(&mut known.standing, standing);
@@ -305,12 +312,12 @@ impl Watch {
         if before.means & !standing.means & renewals::WATCHDOG != 0
             && let Some(watchdog) = &mut known.watchdog
         {
-            // Given up in order, for nothing was bound.
+            // The keeper closed the device cleanly because no group was bound, so it must be passed again.
             watchdog.asked = false;
         }
         let term = Term(standing.term);
         let tell = |event| {
-            // Nobody listens: there is no cluster.
+            // Without a cluster there is no receiver.
             let _ = known.events.send(event);
         };
         if standing.term != before.term {
@@ -332,12 +339,13 @@ impl Watch {
         }
     }
 
-    /// Whether the tree of this path is bound: the keeper may use its `cgroup.kill` at any time.
+    /// Returns whether the tree of this path is bound to the lease. If it is, the keeper may use its
+    /// `cgroup.kill` at any time.
     pub fn binds(&self, path: &str) -> bool {
         self.lock().groups.contains_key(path.split('/').next().unwrap_or(path))
     }
 
-    /// SIGKILL to everything bound, by this side. `leaders`: the main processes that are known, by path.
+    /// Kills all bound groups without the keeper. `leaders` are the known main processes.
     fn kill(&self, leaders: &Leaders) {
         for (name, bound) in &mut self.lock().groups {
             if bound.kill.as_mut().is_some_and(|kill| kill.write_all(b"1").is_ok()) {
@@ -352,12 +360,13 @@ impl Watch {
 
     fn signal(&self, signal: i32) {
         if let Some(keeper) = &self.keeper {
-            // SAFETY: plain call.
+            // SAFETY: a null `siginfo_t` pointer is allowed.
             unsafe { libc::syscall(libc::SYS_pidfd_send_signal, keeper.as_raw_fd(), signal, 0usize, 0) };
         }
     }
 
-    /// The keeper is gone, or as good as gone: this side kills, and says so once.
+    /// Kills all bound groups because the keeper is dead or unresponsive. Emits [`LeaseEvent::Unguarded`] the
+    /// first time.
     fn unguarded(&self, leaders: &Leaders) {
         self.kill(leaders);
         let mut known = self.lock();
@@ -373,19 +382,19 @@ impl Watch {
     }
 }
 
-/// The process with this number, if it is our parent.
+/// Returns a pidfd for this PID if it is the parent of this process.
 fn parent(pid: i32) -> Option<OwnedFd> {
-    // SAFETY: plain calls; the descriptor is new.
+    // SAFETY: the calls take no pointers, and the descriptor is new.
     unsafe {
         let fd = libc::syscall(libc::SYS_pidfd_open, pid, 0) as i32;
         let fd = (fd >= 0).then(|| OwnedFd::from_raw_fd(fd));
-        // Asked behind it: as long as it is our parent, the number was its.
+        // Check after opening. If the process is still the parent, its PID cannot have been reused.
         fd.filter(|_| libc::getppid() == pid)
     }
 }
 
 fn kill_process(pid: i32) {
-    // SAFETY: plain call.
+    // SAFETY: the call takes no pointers.
     unsafe { libc::kill(pid, libc::SIGKILL) };
 }
 
@@ -398,22 +407,24 @@ fn means(bits: u8) -> Means {
     }
 }
 
-// ---- orders -------------------------------------------------------------------------------------------------------
+// ---- requests ----
 
 impl Os {
-    /// The lease of this node.
+    /// Returns a handle to this node's lease.
     pub fn lease(&self) -> Lease {
         Lease { client: self.client.clone() }
     }
 
-    /// Its name in version 0.1.
+    /// The name of [`Os::lease`] in version 0.1.
     #[doc(hidden)]
     pub fn guard(&self) -> Lease {
         self.lease()
     }
 
-    /// Ends everything of a group and waits until nothing is left, at most `within`; else who is left. For what an earlier
-    /// keeper has left behind, and for what was killed at a deadline.
+    /// Kills all processes of a failover group and waits up to `within` for them to exit. The error lists the
+    /// PIDs that are left.
+    ///
+    /// Use this for processes that an earlier keeper left behind, and after a lease has expired.
     pub async fn sweep_group(&self, group: &str, within: Duration) -> Result<(), Vec<i32>> {
         let tree = self.tree_group(group);
         let leaders = self.client.leaders().of(group);
@@ -431,41 +442,42 @@ impl Os {
     }
 }
 
-/// Main processes, by the paths of their children: their numbers tell their sessions, when they have ended too.
+/// The PIDs of main processes, with their service paths. Each PID identifies a session, even after the
+/// process has exited.
 struct Leaders(Vec<(Arc<str>, i32)>);
 
 impl Leaders {
-    /// Those of a tree.
+    /// Returns the session leaders of one tree.
     fn of(&self, tree: &str) -> Vec<i32> {
         let of_it = self.0.iter().filter(|(path, _)| path.split('/').next() == Some(tree));
         of_it.map(|(_, pid)| *pid).collect()
     }
 }
 
-/// The processes of a group.
+/// Returns the remaining processes of a failover group.
 fn left(tree: Option<&TreeGroup>, group: &str, leaders: &[i32]) -> Vec<i32> {
     tree.map_or_else(|| process_tree::of_tree(group, leaders), TreeGroup::processes)
 }
 
 impl Lease {
-    /// What there was already; `None`: this keeper has never held a term.
+    /// Returns the lease state from when this daemon started, or `None` if the keeper had never begun a term.
     pub fn found(&self) -> Option<Held> {
         self.watch().held.clone()
     }
 
-    /// What happens. One receiver: the first call has it.
+    /// Returns the stream of lease events. Only the first call gets the live receiver.
     pub fn events(&self) -> UnboundedReceiver<LeaseEvent> {
         self.watch().lock().receiver.take().unwrap_or_else(|| unbounded_channel().1)
     }
 
-    /// Called when the keeper says that a term is over, before any end of a process it was killed for is told; on the
-    /// daemon's one thread, must not block.
+    /// Sets a callback for the end of a term. It runs before the exits of the killed processes are delivered.
+    /// It is called on the daemon's main thread and must not block.
     pub fn on_fired(&self, called: impl Fn(Term) + Send + Sync + 'static) {
         self.watch().lock().on_fired = Some(Arc::new(called));
     }
 
-    /// A term begins, greater than every one before; a deadline lies at most `hold` ahead. One that stands is ended.
-    /// Outcome: `Began`.
+    /// Begins a term whose number must be higher than all earlier ones, ending any active term. A deadline
+    /// may be at most `hold` in the future. The keeper confirms with [`LeaseEvent::Began`].
     pub fn begin(&self, term: Term, hold: Duration) -> Result<(), LeaseError> {
         if self.watch().keeper.is_none() {
             return Err(LeaseError::Library);
@@ -480,24 +492,29 @@ impl Lease {
         Ok(())
     }
 
-    /// From now on a deadline of the term that stands may lie so far ahead. Only for a keeper that can ([`Means::lengthens`]); for
-    /// how long its answers are waited for does not change.
+    /// Changes how far in the future a deadline of the active term may be. The keeper must support this
+    /// ([`Means::lengthens`]). The timeout for the keeper's answers stays the same.
     pub fn lengthen(&self, term: Term, hold: Duration) {
         self.order(&Order::Begin { term: term.0, hold: hold.as_millis() as u64 }, Vec::new());
     }
 
-    /// A daemon that goes on with what it found says how long `hold` is, for its watch over the keeper.
+    /// Sets the lease time when a daemon resumes an existing term. The timeout for the keeper's answers is
+    /// derived from it.
     pub fn resume(&self, hold: Duration) {
         self.watch().lock().hold = hold;
     }
 
-    /// This group dies with the term. Of one that is bound already the renewals are replaced. If a deadline stands they are
-    /// sent at once. Refused by a term that does not stand: then `Fired` was told, or will be.
+    /// Binds a failover group to a term, so that it is killed when the term ends. For a group that is already
+    /// bound, this replaces the renewals. They are sent immediately if a deadline is set.
+    ///
+    /// The keeper ignores the request if the term is not active. [`LeaseEvent::Fired`] has then been
+    /// delivered, or will be.
     pub fn bind(&self, group: &str, term: Term, renewals: &[Renewal]) -> Result<(), LeaseError> {
         let messages = messages(renewals).filter(|m| m.len() < ROOM && group.len() <= NAME);
         let messages = messages.ok_or_else(|| LeaseError::TooLong(group.to_owned()))?;
         let wrong = |why| LeaseError::Group { group: group.to_owned(), why };
-        // The keeper would not say so, and whatever is started then would be told that a deadline has passed.
+        // Check the limit here. The keeper would not report it, and later starts would fail as if the lease
+        // had expired.
         let full = |known: &BTreeMap<_, _>| known.len() >= GROUPS && !known.contains_key(group);
         if full(&self.watch().lock().groups) {
             return Err(LeaseError::Full(group.to_owned()));
@@ -516,7 +533,8 @@ impl Lease {
         Ok(())
     }
 
-    /// The right to run lasts until `deadline`. Outcome: `Armed`; none if it comes too late, or lies more than `hold` ahead.
+    /// Extends the lease until `deadline`. The keeper confirms with [`LeaseEvent::Armed`], unless the request
+    /// comes too late or the deadline is more than `hold` away.
     pub fn arm(&self, term: Term, number: u64, deadline: Time) {
         self.order(&Order::Arm { term: term.0, number, deadline: deadline.0 }, Vec::new());
         self.give_watchdog();
@@ -526,7 +544,7 @@ impl Lease {
         }
     }
 
-    /// Nothing of this group runs any more.
+    /// Unbinds a failover group. Fails if it still has processes.
     pub fn unbind(&self, group: &str) -> Result<(), LeaseError> {
         let left = left(self.tree(group).as_ref(), group, &self.client.leaders().of(group));
         if !left.is_empty() {
@@ -537,13 +555,16 @@ impl Lease {
         Ok(())
     }
 
-    /// The term is over now. Outcome: `Fired`, if it stood.
+    /// Ends a term now. If it was active, the keeper confirms with [`LeaseEvent::Fired`].
     pub fn end(&self, term: Term) {
         self.order(&Order::EndTerm { term: term.0 }, Vec::new());
     }
 
-    /// From now on the keeper feeds this device while something is bound: it resets the machine `timeout` after the keeper has
-    /// stopped doing so. It is opened when it is needed, for from then on it counts; fails if there is no such file.
+    /// Makes the keeper feed this watchdog device while any group is bound. The device resets the machine
+    /// `timeout` after the last feed.
+    ///
+    /// Opening the device starts its countdown, so it is opened only when it is needed. Fails if the file
+    /// does not exist.
     pub fn use_watchdog(&self, path: &Path, timeout: Duration) -> Result<(), LeaseError> {
         path.metadata().map_err(|why| LeaseError::Watchdog { path: path.display().to_string(), why })?;
         self.watch().lock().watchdog = Some(Watchdog { path: path.to_owned(), timeout, asked: false });
@@ -562,7 +583,8 @@ impl Lease {
         self.watch().lock().standing.means & renewals::WATCHDOG != 0
     }
 
-    /// Hands the device to the keeper, if there is one, something is bound, and the keeper has none.
+    /// Passes the watchdog device to the keeper, if one is configured, a group is bound, and the keeper does
+    /// not have it yet.
     fn give_watchdog(&self) {
         let mut known = self.watch().lock();
         let wanted = !known.groups.is_empty() && known.standing.means & renewals::WATCHDOG == 0;
@@ -605,7 +627,8 @@ impl Lease {
     }
 }
 
-/// How long a watchdog device really counts when it is asked for so many seconds; `None`: it is none, or does not say.
+/// Sets a watchdog's timeout in seconds, and returns the timeout that the device actually uses. Returns
+/// `None` if the file is not a watchdog or does not support this.
 fn bites_after(device: &File, timeout: u32) -> Option<Duration> {
     /// `WDIOC_SETTIMEOUT`: `_IOWR('W', 6, int)`.
     const SET_TIMEOUT: u32 = 3 << 30 | 4 << 16 | (b'W' as u32) << 8 | 6;
@@ -615,7 +638,8 @@ fn bites_after(device: &File, timeout: u32) -> Option<Duration> {
     (set == 0).then(|| Duration::from_secs(u64::try_from(seconds).unwrap_or(0)))
 }
 
-/// As the keeper wants them; `None`: a place lies too far behind.
+/// Encodes renewals for the keeper. Returns `None` if they do not fit the format, for example because an
+/// offset is out of range.
 fn messages(renewals: &[Renewal]) -> Option<Vec<u8>> {
     let mut list = Vec::new();
     for renewal in renewals {
@@ -646,15 +670,16 @@ fn messages(renewals: &[Renewal]) -> Option<Vec<u8>> {
     Some(list)
 }
 
-// ---- the watch over the keeper --------------------------------------------------------------------------------------
+// ---- monitoring the keeper ----
 
-/// Waits for the answer to an arming, and does without the keeper if there is none.
+/// Waits for the keeper to confirm a deadline. Without an answer, it first sends SIGCONT to the keeper. Later
+/// it kills the bound groups and the keeper.
 async fn watch(client: Weak<Client>, term: u64, number: u64, hold: Duration) {
     let start = Instant::now();
     for (at, last) in [(hold / 3, false), (hold * 2 / 3, true)] {
         tokio::time::sleep_until(start + at).await;
         if start.elapsed() > at + LATE {
-            // It was this process that did not run: what the keeper has answered is still to be read.
+            // This process was stalled, so the keeper's answer may still be unread.
             tokio::time::sleep(LATE).await;
         }
         let Some(client) = client.upgrade() else { return };
@@ -671,20 +696,20 @@ async fn watch(client: Weak<Client>, term: u64, number: u64, hold: Duration) {
 }
 
 impl Client {
-    /// The main processes whose sessions may still have somebody in them.
+    /// Returns the main processes whose sessions may still have members.
     fn leaders(&self) -> Leaders {
         let table = self.lock();
         let here = table.children.iter().filter(|(_, child)| !child.empty && child.leader > 1);
         let here = here.map(|(path, child)| (path.clone(), child.leader));
-        // Of those that nobody has adopted yet, one may have ended before this keeper began: its number may be somebody
-        // else's by now.
+        // A found process that is not adopted yet may have exited before this keeper started, so its PID may
+        // have been reused.
         let found = self.found.iter().filter(|found| !table.children.contains_key(&found.path));
         let found = found.filter(|found| found.ended.is_none() || process_tree::is_zombie(found.pid));
         let found = found.filter(|found| found.pid > 1).map(|found| (found.path.clone(), found.pid));
         Leaders(here.chain(found).collect())
     }
 
-    /// The keeper is gone: nothing it has guarded runs on.
+    /// Kills all bound groups after the keeper has died, and waits for them to become empty.
     pub async fn unguarded(&self) {
         let leaders = self.leaders();
         self.lease.unguarded(&leaders);
@@ -700,7 +725,7 @@ impl Client {
                 }
             }
         };
-        // What does not die is nobody's to wait for: the other nodes do not know of it either.
+        // Do not wait forever for a process that cannot be killed. The other nodes do not wait for it either.
         let _ = tokio::time::timeout(EMPTY, emptied).await;
     }
 }

@@ -1,8 +1,10 @@
-//! Limits of services on their control groups.
+//! Applies the resource limits of services to their cgroups.
 //!
-//! Under version 2 the processes are in the right place from their first instruction; controllers only have to be
-//! handed down from directory to directory. Under version 1 each controller has a hierarchy of its own with the same
-//! paths, and a process has to be put into each: that is the stage's work.
+//! With cgroup v2, a process is in the right cgroup from its first instruction. The controllers only have to
+//! be enabled in each directory on the way down.
+//!
+//! With cgroup v1, each controller has its own hierarchy with the same paths. A process has to be moved into
+//! each one, which the stage does.
 
 use std::cell::LazyCell;
 use std::collections::{HashMap, HashSet};
@@ -15,14 +17,14 @@ use super::SpawnError;
 use super::cgroup::{Cgroups, Group, escape};
 use crate::plan::resources::{Controller, Home, LEAVES, LIMITS, Resources};
 
-/// Of one woodward.
+/// The resource limit state of one woodward instance.
 #[derive(Debug)]
 pub(super) struct Limits {
-    /// Name of its directories in the hierarchies of version 1.
+    /// The name of this instance's directory in the v1 hierarchies.
     id: String,
-    /// Of each path: keys of limits that this host has nothing for, and whether that was told.
+    /// For each service: whether its unenforceable limits have been reported, and their keys.
     missing: Mutex<HashMap<String, (bool, Vec<&'static str>)>>,
-    /// Hierarchies of version 1 in which this woodward has, or had, directories; filled at the first look.
+    /// The v1 hierarchies in which this instance has or had directories. Initialized on first use.
     used: OnceLock<Mutex<HashSet<PathBuf>>>,
 }
 
@@ -31,8 +33,9 @@ impl Limits {
         Limits { id, missing: Mutex::default(), used: OnceLock::new() }
     }
 
-    /// Limits the PATH; its directory under version 2 must be there. The files into which each process of it has to
-    /// be put.
+    /// Applies the limits of the service at `path`. With cgroup v2, its directory must already exist.
+    ///
+    /// Returns the `cgroup.procs` files of the v1 cgroups that the service's processes must be moved into.
     pub fn set(
         &self,
         group: Option<(&Cgroups, &Path)>,
@@ -41,7 +44,7 @@ impl Limits {
     ) -> Result<Vec<PathBuf>, SpawnError> {
         let mut enter = Vec::new();
         let mut missing = Vec::new();
-        // Most groups have no controller, and then there is no limit to be taken back either.
+        // Most cgroups have no controllers, and then there is no old limit to remove either.
         let is_bare = LazyCell::new(|| {
             let controllers = group.and_then(|(_, dir)| fs::read(dir.join("cgroup.controllers")).ok());
             resources.given().next().is_none()
@@ -59,7 +62,7 @@ impl Limits {
                         let made = fs::create_dir_all(&dir);
                         (dir, made.map_err(|e| ("cgroup".to_owned(), e)))
                     } else {
-                        // One that is not there is as well. What runs in it has no limit from now on.
+                        // Remove the unneeded cgroup. If it still has processes, reset its limits instead.
                         if dir.exists() && fs::remove_dir(&dir).is_err() {
                             (dir, Ok(()))
                         } else {
@@ -84,7 +87,8 @@ impl Limits {
         Ok(enter)
     }
 
-    /// Whether any service was ever limited in this hierarchy: most trees never ask, and then no start looks for its directory.
+    /// Returns whether any service has ever had a limit in this v1 hierarchy. Most trees have none, so starts
+    /// can skip the lookup.
     fn limits_by(&self, own: &Path) -> bool {
         self.used().lock().unwrap_or_else(PoisonError::into_inner).contains(own)
     }
@@ -94,12 +98,13 @@ impl Limits {
     }
 
     fn used(&self) -> &Mutex<HashSet<PathBuf>> {
-        // An earlier daemon may have made some.
+        // An earlier daemon may have created directories.
         let of_earlier = || old().filter(|own| own.join(&self.id).exists()).map(Path::to_path_buf).collect();
         self.used.get_or_init(|| Mutex::new(of_earlier()))
     }
 
-    /// Limits of the PATH that no control group holds, as this host has none for them: their keys, once for each change.
+    /// Returns the keys of the service's limits that this host cannot enforce. Each change is returned only
+    /// once.
     pub fn missing(&self, path: &str) -> Option<Vec<&'static str>> {
         let mut noted = self.missing.lock().unwrap_or_else(PoisonError::into_inner);
         let (told, keys) = noted.get_mut(path)?;
@@ -115,7 +120,7 @@ impl Limits {
         }
     }
 
-    /// How many processes of the PATH the kernel has killed for want of memory.
+    /// Returns the number of the service's processes that the OOM killer has killed.
     pub fn killed(&self, (home, before): (Option<PathBuf>, u64), path: &str) -> Option<u64> {
         match Controller::Memory.home() {
             Home::V1(own) => killed(&self.dir(own, path).join("memory.oom_control")),
@@ -124,7 +129,7 @@ impl Limits {
         }
     }
 
-    /// The PATH is no more.
+    /// Removes the state and the v1 cgroups of a service that no longer exists.
     pub fn forget(&self, path: &str) {
         self.note(path, Vec::new());
         for own in old() {
@@ -132,7 +137,7 @@ impl Limits {
         }
     }
 
-    /// Nothing of this woodward is left.
+    /// Removes all v1 cgroups of this instance.
     pub fn clear(&self) {
         for own in old() {
             remove_all(&own.join(&self.id));
@@ -146,7 +151,7 @@ impl Limits {
     }
 }
 
-/// How many processes were killed for want of memory in a group that nobody uses any more.
+/// Returns the OOM kill count of a v2 cgroup that is no longer in use.
 pub(super) fn starved_in(home: &Path) -> Option<u64> {
     matches!(Controller::Memory.home(), Home::V2).then(|| killed(&home.join("memory.events")))?
 }
@@ -174,7 +179,8 @@ fn remove_all(dir: &Path) {
 
 type Failed = (String, io::Error);
 
-/// Writes all limits of a controller; those that this host has no file for go to `missing`, if they are wanted.
+/// Writes all limits of one controller. Configured limits for which this host has no file are added to
+/// `missing`.
 fn write(
     dir: &Path,
     controller: Controller,
@@ -197,24 +203,24 @@ fn write(
     Ok(())
 }
 
-/// Gives the group `to` the limits that `from` has, as far as there are controllers for them.
+/// Copies the limits of cgroup `from` to cgroup `to`, as far as both have the controllers.
 pub(super) fn copy(from: &Path, to: &Path) {
     for limit in &LIMITS {
         if let Some(file) = limit.file(from)
             && let Ok(text) = fs::read_to_string(from.join(file))
         {
-            // The first line is for all disks.
+            // The first line is the default for all devices.
             let _ = fs::write(to.join(file), text.lines().next().unwrap_or_default());
         }
     }
 }
 
-/// Microseconds out of 100 000, the kernel's own period.
+/// Converts a percentage to microseconds per 100 ms, the kernel's default period.
 fn quota(percent: u64) -> u64 {
     (percent * 1000).max(1000)
 }
 
-/// What is written to a file; without a limit, what everybody has.
+/// Returns the value to write to a cgroup file. Without a limit, that is the kernel's default.
 fn value(file: &str, resources: &Resources) -> String {
     let or = |limit: Option<u64>, none: &str| limit.map_or_else(|| none.to_owned(), |n| n.to_string());
     let io_weight = resources.io_weight.unwrap_or(100);
@@ -224,22 +230,23 @@ fn value(file: &str, resources: &Resources) -> String {
         "memory.limit_in_bytes" => or(resources.memory_max, "-1"),
         "memory.soft_limit_in_bytes" => or(resources.memory_high, "-1"),
         "cpu.weight" => resources.cpu_weight.unwrap_or(100).to_string(),
-        // systemd's conversion: 100 is 1024 shares.
+        // This is systemd's conversion: a weight of 100 is 1024 shares.
         "cpu.shares" => (resources.cpu_weight.unwrap_or(100) * 1024 / 100).clamp(2, 262_144).to_string(),
         "cpu.max" => format!("{} 100000", or(resources.cpu_quota.map(quota), "max")),
         "cpu.cfs_quota_us" => or(resources.cpu_quota.map(quota), "-1"),
         "pids.max" => or(resources.tasks_max, "max"),
-        // Blocks of version 1 weigh 10 to 1000, and 500 is what everybody has.
+        // In cgroup v1, block I/O weights range from 10 to 1000, with a default of 500.
         "blkio.weight" => (io_weight * 5).clamp(10, 1000).to_string(),
         "io.bfq.weight" | "blkio.bfq.weight" => io_weight.clamp(1, 1000).to_string(),
         _ => io_weight.to_string(),
     }
 }
 
-/// Makes a controller available in `dir`: each directory above hands it down to those in it, from the first that has it on.
+/// Makes a controller available in `dir`, by enabling it in each ancestor from the nearest one that already
+/// has it.
 ///
-/// A unit with `Delegate=` has all controllers in its own group. In a login session they may be missing there; root takes
-/// them from further above, so a tree finds the same wherever it is run.
+/// A unit with `Delegate=` has all controllers in its own cgroup. A login session may lack them. Root can
+/// then enable them further up, so that a tree behaves the same wherever it runs.
 fn hand_down(root: &Path, dir: &Path, controller: Controller) -> io::Result<()> {
     let own = root.parent().unwrap_or(root);
     let lacking = dir.ancestors().take_while(|dir| !controller.is_in(dir)).count();
@@ -257,16 +264,19 @@ fn hand_down(root: &Path, dir: &Path, controller: Controller) -> io::Result<()> 
     Ok(())
 }
 
-/// A group that hands controllers down has no processes of its own (cgroup-v2.rst, "No Internal Process Constraint"): all
-/// that are in woodward's go into a leaf of it. Beside keeper and daemon that is whoever started them: a login shell, or
-/// the first process of a container.
+/// Moves all processes in woodward's own cgroup into a leaf. A cgroup that enables controllers for its
+/// children must not contain processes (cgroup-v2.rst, "No Internal Process Constraint").
+///
+/// Besides the keeper and the daemon, this moves the process that started them, such as a login shell or a
+/// container's PID 1.
 fn step_aside(own: &Path) -> io::Result<()> {
     let leaf = own.join(LEAVES[0]);
     match fs::create_dir(&leaf) {
         Err(e) if e.kind() != io::ErrorKind::AlreadyExists => return Err(e),
         _ => {}
     }
-    // Once more for those that were forked meanwhile. A 0 is a process that is not seen from this namespace.
+    // Repeat for processes that were forked meanwhile. A PID of 0 is a process that is not visible in this
+    // namespace.
     for _ in 0..100 {
         let text = fs::read_to_string(own.join("cgroup.procs"))?;
         let processes: Vec<&str> = text.lines().filter(|pid| *pid != "0").collect();
@@ -283,12 +293,16 @@ fn step_aside(own: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes woodward's own group able to have processes, after the death of a keeper whose services live on.
+/// Lets woodward's own cgroup accept processes again, after a keeper has died while its services keep
+/// running.
 ///
-/// systemd puts the next main process into the unit's own group, which the kernel refuses as long as that hands
-/// controllers down. Only from 254 on it can be told another one (`DelegateSubgroup=`), and services in a group outside the
-/// unit would be neither limited nor killed with it. So, before the next start, all groups below let go of their
-/// controllers; the next daemon hands them down again and limits what it takes over.
+/// systemd starts the next main process in the unit's own cgroup. The kernel refuses that while the cgroup
+/// has controllers enabled for its children. Only systemd 254 and later can use a subgroup instead
+/// (`DelegateSubgroup=`). Moving the services out of the unit is not an option, because they would be neither
+/// limited nor killed with it.
+///
+/// So this disables the controllers in all cgroups. The next daemon enables them again and reapplies the
+/// limits of the services that it adopts.
 pub(super) fn make_room(cgroups: &Cgroups) {
     let Some(own) = cgroups.root().parent() else { return };
     if own.join(LEAVES[1]).exists() {
@@ -312,7 +326,7 @@ mod tests {
     fn a_limit_without_a_file_is_missing_and_the_others_hold() {
         let dir = tempfile::tempdir().expect("a directory can be made");
         let dir = dir.path();
-        // What a group of version 1 has, on a kernel without quotas and with BFQ.
+        // These are the files of a v1 cgroup on a kernel with BFQ and without CPU quotas.
         for file in ["cgroup.procs", "cpu.shares", "blkio.bfq.weight"] {
             fs::write(dir.join(file), "").expect("written");
         }

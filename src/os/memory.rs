@@ -1,9 +1,11 @@
-//! How this process asks the kernel for memory.
+//! Tunes the memory allocator of this process.
 
-/// One arena, small steps, and what is free at the end goes back: keeper and daemon live for months, mostly asleep, with
-/// one thread that allocates. Free pieces that lie beside each other become one at once: to do that now and then, for all of them,
-/// took a twentieth of the daemon's time when many services crash. For the whole process; call it first. With another C library than
-/// glibc it does nothing (mallopt(3)).
+/// Configures glibc's allocator for a small footprint (mallopt(3)). Call this at startup; it affects the
+/// whole process. With other C libraries it does nothing.
+///
+/// The keeper and the daemon run for months, mostly asleep, and only one thread allocates. So this uses one
+/// arena, grows the heap in small steps, and trims it early. It also disables fastbins, so that adjacent free
+/// chunks merge immediately. Merging them in bulk took 5 % of the daemon's time when many services crashed.
 pub fn frugal() {
     #[cfg(target_env = "gnu")]
     for (option, value) in [
@@ -12,7 +14,7 @@ pub fn frugal() {
         (libc::M_TRIM_THRESHOLD, 64 << 10),
         (libc::M_MXFAST, 0),
     ] {
-        // SAFETY: plain call; no other thread runs yet.
+        // SAFETY: the call takes no pointers, and no other thread is running yet.
         unsafe { libc::mallopt(option, value) };
     }
 }

@@ -1,7 +1,13 @@
-//! The only door to the operating system's processes: client of the keeper, control groups, log pipes, clock.
+//! The daemon's only interface to processes and the operating system: the keeper client, cgroups, log pipes
+//! and clocks.
 //!
-//! Nothing here decides. A process is asked for with [`Launch`]; what becomes of it comes to its sink, in
-//! order.
+//! This module makes no supervision decisions. A process is started with a [`Launch`], and its events are
+//! delivered in order to its [`Sink`].
+//!
+//! Two terms are used throughout:
+//!
+//! * A *found* process is one that the keeper already had when this daemon started.
+//! * A *spared* process is one that a stop leaves running, because its service has `stop.kill = "process"`.
 
 pub(crate) mod asked;
 mod cgroup;
@@ -43,11 +49,11 @@ pub(crate) mod tests;
 #[cfg(feature = "full")]
 pub mod usage;
 
-/// Their names in version 0.1.
+/// The names that these modules had in version 0.1.
 #[doc(hidden)]
 #[cfg(feature = "full")]
 pub use {dead_man_timer as fuse, sidecar as aside};
-/// Their names in version 0.1.
+/// The names that these modules had in version 0.1.
 #[doc(hidden)]
 pub use {held_sockets as bank, lease as guard};
 
@@ -67,35 +73,39 @@ pub use woodward_keeper::wire::Status as ExitStatus;
 use crate::plan::resources::{Controller, Home};
 use crate::plan::{Bound, Identity, KillMode, Resources, Sandbox, Stdin};
 
-/// The keeper's client. Cheap to clone; any thread may call, sinks are called on the daemon's one thread.
+/// A handle to the keeper client. It is cheap to clone and can be used from any thread. Sinks are always
+/// called on the daemon's main thread.
 #[derive(Clone, Debug)]
 pub struct Os {
     client: Arc<client::Client>,
 }
 
-/// Gets every [`ProcessEvent`] of one process, in order, from the daemon's one thread; must not block.
+/// A callback that receives every [`ProcessEvent`] of one process, in order, on the daemon's main thread. It
+/// must not block.
 pub type Sink = Box<dyn FnMut(ProcessEvent) + Send>;
 
-/// What the keeper had when this daemon began: one line per process that runs or whose end nobody has taken
-/// note of.
+/// A process that the keeper already had when this daemon started. It is either running, or has exited
+/// without being acknowledged.
 #[derive(Clone, Debug)]
 pub struct Found {
-    /// Path of the child.
+    /// The path of the service.
     pub path: Arc<str>,
-    /// Its generation.
+    /// The generation that the process belongs to.
     pub generation: u64,
-    /// Which process of it.
+    /// Whether it is the main process or a helper.
     pub role: Role,
-    /// Process id; 0 if it was never executed.
+    /// The PID, or 0 if the program was never executed.
     pub pid: i32,
-    /// `None`: it runs.
+    /// The exit status, or `None` if the process is running.
     pub ended: Option<ExitStatus>,
 }
 
 impl Os {
-    /// Takes up work on the channel the keeper gave this daemon (or [`library`] this program) and reads its
-    /// snapshot. `state` is the state directory: it names the control groups. Processes of an earlier run
-    /// under the same name that no keeper knows are killed first. Must be called inside the tokio runtime.
+    /// Connects to the keeper and reads its snapshot. `channel` comes from [`channel()`] or [`library`], and
+    /// the state directory `state` determines the name of the cgroups.
+    ///
+    /// Processes from an earlier run that the keeper does not know are killed first. Must be called inside
+    /// the tokio runtime.
     pub async fn connect(channel: OwnedFd, state: &Path) -> std::io::Result<Os> {
         let limits = limits::Limits::new(cgroup::id_of(state)?);
         Os::connect_with(channel, cgroup::Cgroups::find(state), limits).await
@@ -111,51 +121,57 @@ impl Os {
         Ok(Os { client: connected.map_err(|_| std::io::ErrorKind::TimedOut)?? })
     }
 
-    /// What was there already. Each line must be adopted or killed; the same answer at every call.
+    /// Returns the main processes that the keeper already had. The caller must adopt or kill each one. Every
+    /// call returns the same list.
     pub fn found(&self) -> Vec<Found> {
         self.client.found()
     }
 
-    /// Whether anything of an earlier run is there still, be it only who was left alone: what was written down then counts.
+    /// Returns whether any process from an earlier run is still known, even if only a spared one. If so, the
+    /// saved run state still applies.
     pub(crate) fn goes_on(&self) -> bool {
         !self.client.found.is_empty() || self.client.alone
     }
 
-    /// Events of a found main process go to `sink` from now on; first of all `Started`, and the end if it has
-    /// ended. Returned is its process id, if it runs as far as is known.
+    /// Delivers the events of a found main process to `sink`: first `Started`, then its exit if it has
+    /// already exited. Returns its PID if it is believed to be running.
     pub fn adopt(&self, path: &str, generation: u64, kill: KillMode, sink: Sink) -> Option<i32> {
         self.client.adopt(path, generation, kill, sink)
     }
 
-    /// Nothing of this generation is to be heard any more. When all is to end, its control group is removed beside the rest.
+    /// Declares that a generation is finished and no more events are expected. During a shutdown, its cgroup
+    /// is then removed in the background.
     pub fn over(&self, path: &str, generation: u64) {
         self.client.over(path, generation);
     }
 
-    /// The end of this main process is written down: the keeper need not keep it for a next daemon any more. A start
-    /// of the same path acknowledges what was there before.
+    /// Acknowledges that the exit of this main process has been recorded, so the keeper need not keep it for
+    /// the next daemon. Starting the same path again also acknowledges it.
     pub fn acknowledge(&self, path: &str, generation: u64) {
         self.client.acknowledge(path, generation);
     }
 
-    /// A found main process has ended, and that is known already.
+    /// Acknowledges the exit of a found main process that an earlier daemon has already recorded.
     pub fn dismiss(&self, path: &str, generation: u64) {
         self.client.dismiss(path, generation);
     }
 
-    /// Who hears, from now on, what a generation has left behind that ended without having been asked to: those processes,
-    /// in a few words, are killed.
+    /// Sets the callback for leftover processes that are killed after a main process exits unexpectedly. It
+    /// receives the generation and a short description of the processes.
     pub fn on_leftovers(&self, hear: impl Fn(u64, String) + Send + Sync + 'static) {
         self.client.on_leftovers(Arc::new(hear));
     }
 
-    /// The keeper's process.
+    /// Returns the keeper's PID.
     pub fn keeper(&self) -> i32 {
         self.client.keeper
     }
 
-    /// Starts a process. The outcome comes to its sink, never before this returns. Generations of a path
-    /// only grow. Directories are made, names of users looked up, the program searched here, each time.
+    /// Starts a process. The outcome is delivered to its sink, and never before this call returns. The
+    /// generations of a path must increase.
+    ///
+    /// Each start creates the directories, resolves the user and group names, and searches for the program
+    /// again.
     pub fn launch(&self, launch: Launch) {
         self.client.launch(launch);
     }
@@ -166,62 +182,64 @@ impl Os {
         self.client.withdraw_start(path, generation)
     }
 
-    /// How many more starts may be asked for until the keeper has answered some. More are taken, too, and each of them has
-    /// descriptors as long as it waits.
+    /// Returns how many more starts should be requested before the keeper has answered some. Further starts
+    /// are accepted, but each one holds descriptors while it waits.
     pub(crate) fn room_for_starts(&self) -> usize {
         self.client.room_for_starts()
     }
 
-    /// Sends a signal. A generation that is no longer there gets nothing.
+    /// Sends a signal. Does nothing if the generation is no longer current.
     pub fn signal(&self, path: &str, generation: u64, role: Role, signal: i32, scope: Scope) {
         self.client.signal(path, generation, role, signal, scope);
     }
 
-    /// A stop command is about to run: until it is over, what the main process leaves behind is left alone, for
-    /// the command is among it.
+    /// Declares that a stop command is about to run. Until [`Os::command_over`], leftover processes are not
+    /// killed when the main process exits, because the stop command is one of them.
     pub fn command(&self, path: &str, generation: u64) {
         self.client.command(path, generation);
     }
 
-    /// It is over.
+    /// Declares that the stop command has finished.
     pub fn command_over(&self, path: &str, generation: u64) {
         self.client.command_over(path, generation);
     }
 
-    /// SIGKILL to everything of the generation, again until nothing is left (kill mode `process`: to the main
-    /// process).
+    /// Sends SIGKILL to all processes of a generation until none is left. With kill mode `process`, only the
+    /// main process is killed.
     pub fn kill(&self, path: &str, generation: u64) {
         self.client.kill(path, generation);
     }
 
-    /// SIGKILL to whatever is left of a generation whose main process has ended or was never started (a hook
-    /// failed); `done` is called when nothing is left, never before this returns.
+    /// Kills the remaining processes of a generation whose main process has exited, or was never started
+    /// because a hook failed. `done` is called when none is left, and never before this call returns.
     pub fn clear(&self, path: &str, generation: u64, done: Box<dyn FnOnce() + Send>) {
         self.client.clear(path, generation, done);
     }
 
-    /// How many processes of this child the kernel has killed for want of memory, in all; `None`: not known.
+    /// Returns the total number of this service's processes that the OOM killer has killed, or `None` if that
+    /// is unknown.
     pub fn killed_for_memory(&self, path: &str) -> Option<u64> {
         self.client.limits.killed(self.client.limited(path), path)
     }
 
-    /// How many of them there were before this generation began, if that can still be told.
+    /// Returns the OOM kill count from before this generation started, if it can still be determined.
     pub fn killed_for_memory_before(&self, path: &str, generation: u64) -> Option<u64> {
-        // In version 1 there is one group for all generations.
+        // With cgroup v1, all generations share one cgroup.
         let counts = *Controller::Memory.home() == Home::V2;
         (counts && self.client.is_first_in_its_limits(path, generation)).then_some(0)
     }
 
-    /// Limits a child that was found running, as its next start would. Without any, those that it was started with go: the tree
-    /// file may have had some then.
+    /// Applies resource limits to a service that was found running, as its next start would. Empty
+    /// `resources` remove any limits that an older tree file had set.
     pub fn limit(&self, path: &str, resources: &Resources) -> Result<(), SpawnError> {
         self.client.limit(path, resources).map(drop)
     }
 
-    /// Other limits for a generation that runs; none too.
+    /// Changes the resource limits of a running generation. Empty `resources` remove them.
     pub fn limit_anew(&self, path: &str, generation: u64, resources: &Resources) -> Result<(), SpawnError> {
         let enter = self.client.limit(path, resources)?;
-        // In a hierarchy of version 1 a service without such a limit had no place.
+        // With cgroup v1, a service that had no such limit is not in the controller's cgroup yet, so move its
+        // processes there.
         for pid in self.client.processes_of(path, generation) {
             for file in &enter {
                 match std::fs::write(file, pid.to_string()) {
@@ -235,93 +253,97 @@ impl Os {
         Ok(())
     }
 
-    /// Keys of the limits of this child that no control group of this host can hold, if that is news.
+    /// Returns the keys of this service's limits that the host cannot enforce. Returns `None` if there are
+    /// none, or if they were already returned.
     pub fn missing_limits(&self, path: &str) -> Option<Vec<&'static str>> {
         self.client.limits.missing(path)
     }
 
-    /// Another process of this generation is its main process from now on: `Started` comes again, with its number, and its
-    /// end is that of the service. False: it does not belong to this generation.
+    /// Makes `pid` the main process of this generation. `Started` is delivered again with the new PID, and
+    /// that process's exit then counts as the exit of the service. Returns false if `pid` does not belong to
+    /// this generation.
     pub fn follow(&self, path: &str, generation: u64, pid: i32) -> bool {
         self.client.follow(path, generation, pid)
     }
 
-    /// Called each time before an end is heard of, so that what the process has said is heard first; without control groups also
-    /// after a start. Only the first one counts.
+    /// Sets a callback that delivers pending sd_notify messages. It runs before each exit is reported, so
+    /// that a process's last messages come first. Without cgroups it also runs after each start. Only the
+    /// first callback is kept.
     fn before_an_end(&self, hear: impl Fn() + Send + Sync + 'static) {
         let _ = self.client.hear.set(Box::new(hear));
     }
 
-    /// The main process of this generation has ended and nothing of it is left; another one may follow in the
-    /// same generation.
+    /// Releases the slot of a main process that has exited and left nothing behind, so that another main
+    /// process can start in the same generation.
     pub fn rest(&self, path: &str, generation: u64) {
         self.client.rest(path, generation);
     }
 
-    /// The child is gone for good: its name, its control group and its place in the keeper are free.
+    /// Forgets a service that has been removed, and frees its name, its cgroup and its slot in the keeper.
     pub fn forget(&self, path: &str) {
         self.client.forget(path, None);
     }
 
-    /// The same, unless another generation has come meanwhile.
+    /// Like [`Os::forget`], but does nothing if another generation has started since.
     pub(crate) fn forget_generation(&self, path: &str, generation: u64) {
         self.client.forget(path, Some(generation));
     }
 
-    /// Does this process belong to this generation? By control group, else by session.
+    /// Returns whether a process belongs to this generation, judging by its cgroup or, without cgroups, its
+    /// session.
     pub fn owns(&self, path: &str, generation: u64, pid: i32) -> bool {
         self.client.owner(pid).is_some_and(|(owner, of)| *owner == *path && of == generation)
     }
 
-    /// As long as the returned value lives, small orders (signals) wait for each other and go in one message.
+    /// Batches small requests, such as signals, into one message until the returned guard is dropped.
     pub fn together(&self) -> Together<'_> {
         self.client.lock().corked = true;
         Together { client: &self.client }
     }
 
-    /// All processes of all generations, also of such as should be no more; `None`: there are no control groups to
-    /// tell by.
+    /// Returns the processes of all generations, including generations that should have ended. Returns `None`
+    /// without cgroups.
     pub fn processes(&self) -> Option<Vec<Members>> {
         self.client.processes()
     }
 
-    /// Its name in version 0.1.
+    /// The name of [`Os::processes`] in version 0.1.
     #[doc(hidden)]
     pub fn census(&self) -> Option<Vec<Members>> {
         self.processes()
     }
 
-    /// Sends a signal to one process if it belongs to this generation; which is looked at with the process held, so
-    /// that it reaches no other one. Fails with `ESRCH` if it does not.
+    /// Sends a signal to one process of this generation, and fails with `ESRCH` if the process does not
+    /// belong to it. A pidfd is held during the check, so the signal cannot reach another process.
     pub fn signal_member(&self, path: &str, generation: u64, pid: i32, signal: i32) -> std::io::Result<()> {
         self.client.signal_member(path, generation, pid, signal)
     }
 
-    /// SIGTERM, SIGINT and SIGHUP that the keeper got. One receiver: the first call has it. It ends when the
-    /// keeper is gone.
+    /// Returns the stream of signals that the keeper has received, such as SIGTERM, SIGINT and SIGHUP. Only
+    /// the first call gets the live receiver. The stream ends when the keeper is gone.
     pub fn signals(&self) -> tokio::sync::mpsc::UnboundedReceiver<i32> {
         self.client.signals()
     }
 
-    /// Resolves when the keeper, which empties the log pipes while this daemon begins or hangs, hands them
-    /// back.
+    /// Resolves when the keeper hands the log pipes to this daemon. The keeper drains them while the daemon
+    /// is starting or hung.
     pub async fn log_turn(&self) {
         self.client.log_turn().await;
     }
 
-    /// Children of children that were left to the keeper and have ended, so far.
+    /// Returns the number of orphaned processes that the keeper has reaped.
     pub fn orphans(&self) -> u64 {
         self.client.orphans()
     }
 
-    /// sd_notify to whoever started woodward, e.g. `READY=1`.
+    /// Sends sd_notify states, such as `READY=1`, to the service manager that started woodward.
     pub fn notify(&self, states: &[NotifyState<'_>]) {
         let lines: Vec<String> = states.iter().map(NotifyState::to_string).collect();
         self.client.notify(&lines.join("\n"));
     }
 
-    /// This program needs no keeper any more. With `ended` all of its services have ended, and so does the keeper; else it
-    /// does with them what it was started for.
+    /// Disconnects a host program from its keeper. If `ended` is set, all services have stopped and the
+    /// keeper exits. Otherwise the keeper stops or keeps the services, as it was configured to.
     pub(crate) fn leave(&self, ended: bool) {
         if ended {
             self.client.exit(0);
@@ -329,31 +351,32 @@ impl Os {
         self.client.leave();
     }
 
-    /// A daemon that looks for control groups as the first release does is to find what runs. To be called right before
-    /// [`Os::replace`].
+    /// Moves all running services into the cgroup layout of the first release, before a downgrade to it. Call
+    /// this right before [`Os::replace`].
     pub(crate) fn move_back(&self) {
         self.client.move_back();
     }
 
-    /// The keeper executes this file as soon as this daemon has ended; what runs goes on. Call it last, then return
-    /// from `main`.
+    /// Makes the keeper execute this binary once the daemon has exited. Services keep running. Call this
+    /// last, then return from `main`.
     pub fn replace(&self, file: OwnedFd) {
         self.client.replace(file);
     }
 
-    /// Everything is to stop, and nothing will be started again: what is not needed any more is removed meanwhile.
+    /// Declares that a shutdown has begun and nothing will be restarted. Unused cgroups are then removed in
+    /// the background.
     pub fn ending(&self) {
         self.client.ending();
     }
 
-    /// The keeper ends with this code as soon as this daemon has ended; what still runs then is killed. Call
-    /// it last, then return from `main`.
+    /// Makes the keeper exit with this code once the daemon has exited, killing any service that is still
+    /// running. Call this last, then return from `main`.
     pub fn exit(&self, code: u8) {
         self.client.exit(code);
     }
 }
 
-/// See [`Os::together`].
+/// The guard returned by [`Os::together`]. Dropping it sends the batched requests.
 pub struct Together<'a> {
     client: &'a client::Client,
 }
@@ -364,14 +387,15 @@ impl Drop for Together<'_> {
     }
 }
 
-/// The variables of this process, for a program of its own; what is no UTF-8 in them is replaced.
+/// Returns this process's environment variables, to pass to a program that it starts. Invalid UTF-8 is
+/// replaced.
 pub fn own_environment() -> impl Iterator<Item = (String, String)> {
     let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
     std::env::vars_os().map(move |(name, value)| (text(name), text(value)))
 }
 
-/// The processes of a generation, for a keeper that takes over from one that was killed: by control group, else
-/// by the mark in their environment. `name` is that of the keeper's entry.
+/// Returns the PIDs of a generation, for a keeper that takes over from one that was killed. They are found by
+/// cgroup or, without cgroups, by their environment marker. `name` is the name of the keeper's table entry.
 pub fn members(state: &Path, name: &str, generation: u64) -> Vec<i32> {
     let path = name.split(slots::HELPER).next().unwrap_or(name);
     match cgroup::Cgroups::find(state) {
@@ -383,20 +407,22 @@ pub fn members(state: &Path, name: &str, generation: u64) -> Vec<i32> {
     }
 }
 
-/// The keeper whose services would be taken for those of this state directory, because it is a copy of that one's.
+/// If `state` is a copy of a running keeper's state directory, returns the PID of that keeper. Its services
+/// would otherwise be mistaken for those of the copy.
 pub fn original_of(state: &Path) -> Option<i32> {
     cgroup::Cgroups::former(state)?.served_elsewhere(state)
 }
 
-/// Lets systemd start the next keeper where the one that died was: see [`limits`]. To be called between the two, while no
-/// daemon runs.
+/// Prepares woodward's cgroup so that systemd can start a new keeper in it after the previous one died. Call
+/// this between the two keepers, while no daemon is running.
 pub fn make_room(state: &Path) {
     if let Some(cgroups) = cgroup::Cgroups::former(state) {
         limits::make_room(&cgroups);
     }
 }
 
-/// Ends everything in the control groups of this state directory, and removes them. Waits until nothing is left.
+/// Kills all processes in the cgroups of this state directory, waits until they are gone, and removes the
+/// cgroups.
 pub fn sweep(state: &Path) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     if let (Some(cgroups), Ok(runtime)) = (cgroup::Cgroups::find(state), runtime) {
@@ -409,17 +435,17 @@ pub fn sweep(state: &Path) {
     }
 }
 
-/// A keeper as a thread of this program: the channel for [`Os::connect`]. It waits for its own children only,
-/// never for any child, and stops its services when the channel closes.
+/// Starts a keeper as a thread of this program, and returns the channel for [`Os::connect`]. The thread reaps
+/// only its own children, and stops its services when the channel closes.
 pub fn library() -> std::io::Result<OwnedFd> {
     woodward_keeper::thread()
 }
 
-/// The channel that the keeper left to this process, at [`woodward_keeper::CHANNEL`]. Fails if there is none:
-/// this process was not started by a keeper. To be called once.
+/// Takes the channel that the keeper passed to this process as descriptor [`woodward_keeper::CHANNEL`]. Fails
+/// if this process was not started by a keeper. Call it only once.
 pub fn channel() -> std::io::Result<OwnedFd> {
     use std::os::fd::FromRawFd;
-    // SAFETY: asks only.
+    // SAFETY: the call only queries the descriptor's flags.
     let flags = unsafe { libc::fcntl(woodward_keeper::CHANNEL, libc::F_GETFD) };
     // SAFETY: writes to `kind`.
     let kind = unsafe {
@@ -431,133 +457,136 @@ pub fn channel() -> std::io::Result<OwnedFd> {
     if flags < 0 || kind != libc::SOCK_SEQPACKET {
         return Err(std::io::Error::other("not started by a keeper"));
     }
-    // SAFETY: open, and nobody in this program has another idea of what it is.
+    // SAFETY: the descriptor is open, and nothing else in this program owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(woodward_keeper::CHANNEL) })
 }
 
-/// What is the same at every start of one program. Shared: the keeper's copy of it is laid out once for each.
+/// The part of a process's configuration that is the same at every start. Starts share it through an `Arc`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Program {
-    /// Path of the child, e.g. `acs/naming`.
+    /// The path of the service, such as `acs/naming`.
     pub path: Arc<str>,
-    /// Program and arguments; the first without a slash is looked up in the environment's `PATH` at each
-    /// start.
+    /// The program and its arguments. A program name without a slash is looked up in the environment's `PATH`
+    /// at each start.
     pub command: Vec<String>,
-    /// The environment, without the additions of one start.
+    /// The environment, without the variables that are added for a single start.
     pub environment: Arc<Vec<(String, String)>>,
-    /// User, group, limits.
+    /// The user, groups and process limits.
     pub identity: Identity,
-    /// `None`: woodward's own.
+    /// The working directory, or `None` for woodward's own.
     pub working_directory: Option<PathBuf>,
-    /// Made before each start, owned by the user.
+    /// Directories to create before each start, owned by the service's user.
     pub directories: Vec<PathBuf>,
-    /// Standard input.
+    /// The source of standard input.
     pub stdin: Stdin,
-    /// What it may use of the machine.
+    /// The cgroup resource limits.
     pub resources: Resources,
-    /// What it may do.
+    /// The sandbox restrictions.
     pub sandbox: Sandbox,
-    /// Of a failover group: started only while the right of its group stands (see [`lease`]), and killed by the kernel
-    /// when the keeper dies.
+    /// Whether the service belongs to a failover group. It is then started only while the [`lease`] is valid,
+    /// and the kernel kills it if the keeper dies.
     pub bound: Bound,
 }
 
-/// One process to be started in the control group of one generation of one child.
+/// A request to start one process in the cgroup of a service's generation.
 pub struct Launch {
-    /// What is executed.
+    /// The program to execute.
     pub program: Arc<Program>,
-    /// Generation of the child.
+    /// The generation that the process belongs to.
     pub generation: u64,
-    /// The service itself, or a helper of it.
+    /// Whether it is the main process or a helper.
     pub role: Role,
-    /// Environment of this start, on top (`WOODWARD_GENERATION`, `NOTIFY_SOCKET`, `MAINPID`). At most 16 KiB.
+    /// Extra environment variables for this start, such as `WOODWARD_GENERATION`, `NOTIFY_SOCKET` and
+    /// `MAINPID`. At most 16 KiB.
     pub additions: Vec<(&'static str, String)>,
-    /// Standard output and error; `None`: `/dev/null`.
+    /// The descriptor for stdout and stderr, or `None` for `/dev/null`.
     pub output: Option<Arc<OwnedFd>>,
-    /// Further descriptors: number in the child, descriptor here. At most 14. 3 or more, or 2: standard error that goes
-    /// elsewhere than standard output.
+    /// Up to 14 extra descriptors, each with its number in the child. A number must be at least 3, or else 2
+    /// to give stderr a different destination than stdout.
     pub descriptors: Vec<(RawFd, Arc<OwnedFd>)>,
-    /// What its stop reaches; with `process` its leftovers are left alone. Ignored for helpers.
+    /// The processes that a stop kills. With `process`, leftover processes are spared. Ignored for helpers.
     pub kill: KillMode,
-    /// Where the outcome goes.
+    /// The callback that receives the process's events.
     pub sink: Sink,
 }
 
-/// Which process of a generation.
+/// The role of a process within a generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Role {
     /// The service's main process.
     Main,
-    /// A hook, stop command or probe; numbered by the worker.
+    /// A hook, stop command or probe. The worker assigns the number.
     Helper(u32),
 }
 
-/// What becomes of a process. `Started` or `Failed` first; after `Started`, `Exited`, then (main process
-/// only, when nothing is left in the control group or process group) `Emptied`.
+/// An event in the life of a process.
+///
+/// The first event is `Started` or `Failed`. `Started` is followed by `Exited`. For a main process, `Emptied`
+/// follows once its cgroup or process group is empty.
 #[derive(Debug)]
 pub enum ProcessEvent {
-    /// Executed.
+    /// The process has executed its program.
     Started {
-        /// Process id.
+        /// The process ID.
         pid: i32,
     },
-    /// Not executed; nothing runs.
+    /// The process could not be started, and nothing is running.
     Failed(SpawnError),
-    /// Ended and reaped.
+    /// The process has exited and was reaped.
     Exited(ExitStatus),
-    /// Nothing of its generation is left.
+    /// No process of the generation is left.
     Emptied,
 }
 
-/// Why a process could not be started. The message is the part after `cannot start PATH: `.
+/// The reason why a process could not be started. The message follows `cannot start PATH: `.
 #[derive(Debug, thiserror::Error)]
 pub enum SpawnError {
-    /// No such program.
+    /// The program does not exist.
     #[error("{program}: not found in {searched}")]
     NotFound {
-        /// As written.
+        /// The program as it is written in the command.
         program: String,
-        /// `PATH`, or the directory.
+        /// The `PATH` or the directory that was searched.
         searched: String,
     },
-    /// It is there, but may not be executed.
+    /// The program exists but cannot be executed.
     #[error("{program}: not executable")]
     NotExecutable {
-        /// As written.
+        /// The program as it is written in the command.
         program: String,
     },
-    /// A script whose interpreter is missing.
+    /// The program's interpreter does not exist.
     #[error("{program}: its interpreter {interpreter} was not found")]
     NoInterpreter {
-        /// As written.
+        /// The program as it is written in the command.
         program: String,
-        /// From its first line.
+        /// The interpreter from the script's first line, or the loader of an ELF file.
         interpreter: String,
     },
-    /// No such user.
+    /// The user does not exist.
     #[error("user {0}: not known on this host")]
     NoUser(String),
-    /// No such group.
+    /// The group does not exist.
     #[error("group {0}: not known on this host")]
     NoGroup(String),
-    /// Of a failover group whose right to run here is over, or has not begun.
+    /// The service belongs to a failover group, and this node's lease has expired or has not begun.
     #[error("this node may not run it: its lease has expired")]
     NoRight,
-    /// A step between clone and exec failed, or the clone itself.
+    /// The clone failed, or a step between clone and exec.
     #[error("{step}: {source}")]
     Step {
-        /// What was being done, e.g. `working directory /srv/x`.
+        /// The step that failed, such as `working directory /srv/x`.
         step: String,
-        /// What the system said.
+        /// The operating system's error.
         source: std::io::Error,
     },
 }
 
-/// Who gets a signal.
+/// The processes that receive a signal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
     /// The main process.
     Main,
-    /// Everything of the generation.
+    /// All processes of the generation.
     All,
 }

@@ -1,9 +1,11 @@
-//! The sd_notify server: the same datagram sockets for all services.
+//! The sd_notify server. All services share the same datagram sockets.
 //!
-//! Whose message it is, the kernel tells: the sender's process id comes with each datagram, and its control
-//! group (without control groups: its session) names the child and the generation. What a sender writes about
-//! itself decides nothing. Senders that belong to no running generation are strangers: counted, reported, not
-//! obeyed.
+//! The kernel attaches the sender's PID to each datagram. The sender's cgroup, or its session without
+//! cgroups, then identifies the service and the generation. The contents of a message are never used for
+//! that.
+//!
+//! Messages from a sender that belongs to no running generation are counted and reported, and otherwise
+//! ignored.
 
 mod message;
 mod names;
@@ -26,7 +28,7 @@ use crate::plan::WorkerPlan;
 use message::Message;
 use names::Names;
 
-/// The server. Cheap to clone; ends with its last clone.
+/// A handle to the server. It is cheap to clone, and the server stops when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub struct NotifyServer {
     shared: Arc<Shared>,
@@ -35,18 +37,19 @@ pub struct NotifyServer {
 #[derive(Debug)]
 struct Shared {
     names: Names,
-    /// Its names are free: nothing is put back any more.
+    /// The server has been closed, so deleted socket files are no longer restored.
     closed: AtomicBool,
     tasks: Mutex<Vec<AbortHandle>>,
     subscribers: Arc<Subscribers>,
 }
 
-/// Who listens.
+/// Routes incoming messages to the sink of their generation.
 struct Subscribers {
     os: Os,
     sockets: Mutex<Vec<Weak<UnixDatagram>>>,
     sinks: Mutex<HashMap<Box<str>, Subscriber>>,
-    /// Of processes that are not known yet: their start or end, which tells whose they are, may still be on its way.
+    /// Messages whose sender is not known yet. The report of its start or exit, which identifies it, may
+    /// still be in transit.
     early: Mutex<Vec<Message>>,
     unauthorized: AtomicU64,
     on_unauthorized: Mutex<Box<dyn FnMut(UnauthorizedSender) + Send>>,
@@ -54,20 +57,21 @@ struct Subscribers {
 
 struct Subscriber {
     generation: u64,
-    /// Away while it is being called.
+    /// The callback. It is taken out while it is being called.
     sink: Option<Sink>,
 }
 
 type Sink = Box<dyn FnMut(Notice) + Send>;
 
-/// So many messages at most are heard before the end of a process is: one that floods us must not hold that up.
+/// The maximum number of messages that are read from a socket before an exit is reported, so that a flood
+/// cannot delay the report.
 const BEFORE_AN_END: usize = 1000;
-/// So many messages at most wait until it is known whose they are ...
+/// The maximum number of messages that can wait for their sender to be identified.
 const MAX_EARLY: usize = 100;
-/// ... and so long.
+/// How long a message waits for its sender to be identified.
 const KNOWN_WITHIN: Duration = Duration::from_secs(5);
 
-/// One assignment of a message of a service.
+/// One `NAME=value` assignment in a service's sd_notify message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Notice {
     /// `READY=1`.
@@ -78,40 +82,43 @@ pub enum Notice {
     Stopping,
     /// `STATUS=text`.
     Status(String),
-    /// `ERRNO=n`, `BUSERROR=name`, `EXIT_STATUS=n`: why it fails, as it was written.
+    /// `ERRNO=n`, `BUSERROR=name` or `EXIT_STATUS=n`: the reason for a failure, as text.
     Failure(String),
-    /// `MAINPID=n`: its main process from now on.
+    /// `MAINPID=n`: the service has a new main process.
     MainPid(i32),
-    /// `WATCHDOG=1`: it is alive.
+    /// `WATCHDOG=1`: a keep-alive.
     Alive,
-    /// `WATCHDOG=trigger`: it says itself that it hangs.
+    /// `WATCHDOG=trigger`: the service reports that it is hung.
     Trigger,
-    /// `WATCHDOG_USEC=n`: it will say that it is alive at least this often from now on.
+    /// `WATCHDOG_USEC=n`: the service will send keep-alives at least this often.
     WatchdogEvery(Duration),
-    /// `WATCHDOG_USEC=0`: it will say no more that it is alive.
+    /// `WATCHDOG_USEC=0`: the service will no longer send keep-alives.
     WatchdogOff,
-    /// `EXTEND_TIMEOUT_USEC=n`: it needs so much longer to start or to stop.
+    /// `EXTEND_TIMEOUT_USEC=n`: the service needs this much more time to start or stop.
     Extend(Duration),
 }
 
-/// Its name in version 0.1.
+/// The name of [`UnauthorizedSender`] in version 0.1.
 #[doc(hidden)]
 pub use UnauthorizedSender as Stranger;
 
 /// A sender that belongs to no running generation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnauthorizedSender {
-    /// Its process id.
+    /// The sender's PID.
     pub pid: i32,
-    /// Its user.
+    /// The sender's user ID.
     pub uid: u32,
 }
 
 impl NotifyServer {
-    /// Binds `file` (an old one is removed) and [other names](names) for those who cannot reach it, all open to every user
-    /// of the machine: senders are checked one by one. The sockets of a daemon that was killed are taken over, with what was
-    /// sent to them meanwhile. Must be called inside the tokio runtime. `stranger` is told of each message that is not
-    /// obeyed.
+    /// Starts the server. Must be called inside the tokio runtime.
+    ///
+    /// This binds `file`, replacing a stale one, and other addresses for services that cannot reach it. Every
+    /// user may write to the sockets, because each sender is checked. The sockets of a daemon that was killed
+    /// are taken over, along with their queued messages.
+    ///
+    /// `on_unauthorized` is called for each message that is ignored.
     pub fn open(
         os: &Os,
         file: &Path,
@@ -142,7 +149,8 @@ impl NotifyServer {
         Ok(NotifyServer { shared: Arc::new(shared) })
     }
 
-    /// What puts its names back when somebody has removed them. Does not keep the server alive.
+    /// Returns a function that restores the socket files if they have been deleted. It does not keep the
+    /// server alive.
     pub(crate) fn restorer(&self) -> impl Fn() + Send + 'static {
         let shared = Arc::downgrade(&self.shared);
         move || {
@@ -152,40 +160,40 @@ impl NotifyServer {
         }
     }
 
-    /// The file that was given to [`NotifyServer::open`].
+    /// Returns the path that was given to [`NotifyServer::open`].
     pub fn address(&self) -> &Path {
         self.shared.names.file()
     }
 
-    /// The value of `NOTIFY_SOCKET` for a service.
+    /// Returns the value of `NOTIFY_SOCKET` for a service.
     pub fn address_for(&self, plan: &WorkerPlan) -> String {
         self.shared.names.of(plan)
     }
 
-    /// From now on the messages of this generation go to `sink`, from the daemon's one thread; it must not
-    /// block. Replaces the sink of an older generation.
+    /// Delivers the messages of this generation to `sink`, replacing the sink of an older generation. The
+    /// sink is called on the daemon's main thread and must not block.
     pub fn listen(&self, path: &str, generation: u64, sink: impl FnMut(Notice) + Send + 'static) {
         let subscriber = Subscriber { generation, sink: Some(Box::new(sink)) };
         self.shared.subscribers.lock().insert(path.into(), subscriber);
     }
 
-    /// No longer.
+    /// Stops delivering the messages of this service.
     pub fn mute(&self, path: &str) {
         self.shared.subscribers.lock().remove(path);
     }
 
-    /// Nobody will say anything any more: its names are free.
+    /// Removes the socket files at shutdown, when no more messages are expected.
     pub fn close(&self) {
         self.shared.closed.store(true, Ordering::Relaxed);
         self.shared.names.remove();
     }
 
-    /// Messages of unauthorized senders so far.
+    /// Returns the number of messages from unauthorized senders so far.
     pub fn unauthorized(&self) -> u64 {
         self.shared.subscribers.unauthorized.load(Ordering::Relaxed)
     }
 
-    /// Its name in version 0.1.
+    /// The name of [`NotifyServer::unauthorized`] in version 0.1.
     #[doc(hidden)]
     pub fn strangers(&self) -> u64 {
         self.unauthorized()
@@ -202,10 +210,11 @@ impl Shared {
         Ok(())
     }
 
-    /// The sockets from before are served on: some services stay connected to them.
+    /// Restores deleted socket files. The old sockets are still served, because some services stay connected
+    /// to them.
     fn restore(&self) {
         for socket in self.names.restore(&self.subscribers.os) {
-            // Refused, it is as if it had not come back.
+            // If this fails, the socket is simply not restored.
             let _ = self.serve(socket);
         }
     }
@@ -231,8 +240,8 @@ impl Subscribers {
         self.sockets.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whose message it is, and what that means. Its descriptors are closed when this is over, which is what `BARRIER=1`
-    /// waits for.
+    /// Delivers, defers or rejects a message, depending on its sender. The message's descriptors are closed
+    /// afterwards, which is what `BARRIER=1` waits for.
     fn hear(self: &Arc<Subscribers>, message: Message) {
         let Some(mut message) = self.hear_if_known(message) else { return };
         let pid = message.pid;
@@ -243,7 +252,8 @@ impl Subscribers {
             drop(early);
             return self.refuse(&message);
         }
-        // Whoever is gone waits for none any more, others for one at most; strangers could use up all that may be open here.
+        // Limit the descriptors that are kept, so that unknown senders cannot exhaust them. A live sender
+        // waits for at most one, and an exited sender for none.
         message.descriptors.truncate(usize::from(!is_gone));
         early.push(message);
         let subscribers = Arc::downgrade(self);
@@ -255,14 +265,14 @@ impl Subscribers {
         });
     }
 
-    /// Somebody's start or end is known.
+    /// Retries the deferred messages after a start or an exit has been reported.
     fn hear_early(&self) {
         let early = std::mem::take(&mut *self.early());
         let unknown: Vec<Message> = early.into_iter().filter_map(|m| self.hear_if_known(m)).collect();
         self.early().extend(unknown);
     }
 
-    /// Gives a message back that is nobody's.
+    /// Delivers a message if its sender is known, and otherwise returns it.
     fn hear_if_known(&self, message: Message) -> Option<Message> {
         let Some((path, generation)) = self.os.client.owner(message.pid) else { return Some(message) };
         self.tell(&path, generation, parse(&message.text));
@@ -279,7 +289,8 @@ impl Subscribers {
         self.early.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Calls the sink of this generation, without the lock: it may listen or mute.
+    /// Calls the sink of this generation without holding the lock, because the sink may call `listen` or
+    /// `mute`.
     fn tell(&self, path: &str, generation: u64, notices: Vec<Notice>) {
         let sink =
             self.lock().get_mut(path).filter(|e| e.generation == generation).and_then(|e| e.sink.take());
@@ -295,7 +306,7 @@ impl Subscribers {
 
 impl std::fmt::Debug for Subscribers {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Ears").field("strangers", &self.unauthorized).finish_non_exhaustive()
+        f.debug_struct("Subscribers").field("unauthorized", &self.unauthorized).finish_non_exhaustive()
     }
 }
 
@@ -338,7 +349,7 @@ fn parse(text: &str) -> Vec<Notice> {
     text.lines().filter_map(notice).collect()
 }
 
-/// A time in microseconds; none and for ever are nothing that can be kept.
+/// Converts microseconds to a duration. Returns `None` for zero and for infinity.
 fn micros(n: u64) -> Option<Duration> {
     Some(n).filter(|&n| n > 0 && n < u64::MAX).map(Duration::from_micros)
 }

@@ -1,9 +1,9 @@
-//! Messages being read: whatever the bytes are, an order, a report, or malformed.
+//! Decodes messages. Any input yields a request, a report or [`Malformed`], and never a panic.
 
 use super::lease::{self, Standing};
 use super::{EXTRAS, HEAD, LOGS, Malformed, NAME, Order, Report, SLOTS, State, Status, Targets, VERSION};
 
-/// The records of a message, each with the number of descriptors that belong to it.
+/// A reader for the records of one message.
 pub struct Records<'a> {
     rest: &'a [u8],
 }
@@ -17,7 +17,7 @@ struct Record<'a> {
 }
 
 impl<'a> Records<'a> {
-    /// Starts to read a message.
+    /// Checks the message header and returns a reader for the records.
     pub fn of(message: &'a [u8]) -> Result<Records<'a>, Malformed> {
         match message {
             [VERSION, _, _, _, _, _, _, _, rest @ ..] => Ok(Records { rest }),
@@ -25,7 +25,8 @@ impl<'a> Records<'a> {
         }
     }
 
-    /// The next order and its number of descriptors.
+    /// Returns the next request and the number of descriptors that belong to it, or `None` at the end of the
+    /// message.
     pub fn order(&mut self) -> Result<Option<(Order<'a>, usize)>, Malformed> {
         let Some(r) = self.record()? else { return Ok(None) };
         let order = match r.kind {
@@ -118,7 +119,7 @@ impl<'a> Records<'a> {
         if r.descriptors == expected { Ok(Some((order, expected))) } else { Err(Malformed) }
     }
 
-    /// The next report.
+    /// Returns the next report, or `None` at the end of the message.
     pub fn report(&mut self) -> Result<Option<Report<'a>>, Malformed> {
         let Some(r) = self.record()? else { return Ok(None) };
         Ok(Some(match r.kind {
@@ -170,7 +171,7 @@ impl<'a> Records<'a> {
     }
 }
 
-/// A name whose length stands where other records have their slot.
+/// Reads the name from a record whose slot field holds the name's length.
 fn name_of<'a>(r: &Record<'a>) -> Result<&'a [u8], Malformed> {
     let length = below(r.slot, NAME + 1)? as usize;
     r.payload.get(..length).filter(|name| !name.is_empty()).ok_or(Malformed)
@@ -181,7 +182,7 @@ fn number(bytes: &[u8]) -> Result<(u32, &[u8]), Malformed> {
     Ok((u32::from_ne_bytes(*four), rest))
 }
 
-/// The nth number of eight bytes.
+/// Reads the `u64` at index `n`.
 pub(super) fn long(bytes: &[u8], n: usize) -> Result<u64, Malformed> {
     let bytes = bytes.get(8 * n..8 * n + 8).ok_or(Malformed)?;
     Ok(u64::from_ne_bytes(bytes.try_into().map_err(|_| Malformed)?))

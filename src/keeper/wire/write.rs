@@ -1,8 +1,8 @@
-//! Messages being written.
+//! Encodes messages.
 
 use super::{EXTRAS, HEAD, MESSAGE, NAME, Order, Report, State, Status, VERSION};
 
-/// A message being written.
+/// A message under construction.
 #[derive(Debug)]
 pub struct Message {
     bytes: Vec<u8>,
@@ -17,27 +17,28 @@ impl Default for Message {
 }
 
 impl Message {
-    /// Nothing in it.
+    /// Returns whether the message has no records.
     pub fn is_empty(&self) -> bool {
         self.bytes.len() == 8
     }
 
-    /// What is to be sent.
+    /// Returns the encoded message.
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// Empty again.
+    /// Removes all records.
     pub fn clear(&mut self) {
         self.bytes.truncate(8);
     }
 
-    /// Room for a record with the longest name, and then some?
+    /// Returns whether another record with the longest possible name fits, with some margin.
     pub fn has_room(&self) -> bool {
         self.bytes.len() + HEAD + 64 + NAME <= MESSAGE
     }
 
-    /// Room for a definition and a start with so many bytes of image and additions?
+    /// Returns whether a definition and a start fit, given `more` bytes of image and extra environment
+    /// variables.
     pub fn has_room_for(&self, more: usize) -> bool {
         self.bytes.len() + 2 * (HEAD + 128) + NAME + more <= MESSAGE
     }
@@ -55,7 +56,8 @@ impl Message {
         self.bytes[start..start + 2].copy_from_slice(&length.to_ne_bytes());
     }
 
-    /// Adds an order. The caller adds its descriptors, and keeps the message within [`MESSAGE`].
+    /// Appends a request. The caller must attach its descriptors and keep the message within [`MESSAGE`]
+    /// bytes.
     pub fn order(&mut self, order: &Order) {
         match order {
             Order::Define { slot, name, image, output } => {
@@ -113,7 +115,7 @@ impl Message {
         }
     }
 
-    /// Adds a report.
+    /// Appends a report.
     pub fn report(&mut self, report: &Report) {
         match report {
             Report::Hello { pid } => self.record(1, 1, *pid, 0, &[]),

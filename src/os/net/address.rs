@@ -1,18 +1,25 @@
-//! Virtual addresses, by rtnetlink.
+//! Adds, renews and removes virtual addresses through rtnetlink.
 //!
-//! An address of ours has a lifetime, never more than what is left of the right to run, so whatever happens to us it is
-//! gone by itself. It is known as ours by its protocol number (`IFA_PROTO`, Linux 5.18); older kernels have the label `DEVICE:ww` of
-//! an IPv4 address (with the first letters of a device whose name is too long for more) and the times and flags of an IPv6 one.
+//! Each address has a lifetime that is no longer than the rest of the lease, so it disappears whatever
+//! happens to woodward.
 //!
-//! * The lifetime is whole seconds, rounded down; the kernel takes the address away up to 0.4 s late. Less than a second is
-//!   not asked for, the lifetime before goes on. With a `hold` under 2 s (where a second is sent all the same, else an address
-//!   whose beats take long to be confirmed would vanish) it is too coarse: on a host where nothing runs any more that could
-//!   take it down an address may outlive the deadline by up to 1.4 s. What is exact is the gate, which drops answers to ARP too.
-//! * IPv6: without duplicate address detection (`IFA_F_NODAD`): it would take a second, and the former owner's right is
-//!   over. Its preferred lifetime is 0, so that nobody on this host uses it as a source who did not ask for it.
-//! * No route of its own (`IFA_F_NOPREFIXROUTE`) where the device already has an address in a network around it: that has one.
-//! * Of the IPv4 addresses of one subnet on a device, the first is the *primary*. Only the primary gets a route, and deleting it
-//!   deletes the others. So the host's address must stay in front of ours: see [`Survey::condition`] and [`remove`].
+//! woodward recognizes its own addresses by their protocol number (`IFA_PROTO`, Linux 5.18). On older kernels
+//! it uses the label `DEVICE:ww` for IPv4, shortening the device name if necessary, and the lifetimes and
+//! flags for IPv6.
+//!
+//! * A lifetime is in whole seconds, rounded down, and the kernel removes the address up to 0.4 s late. If
+//!   less than a second is left, no renewal is sent and the previous lifetime continues.
+//! * With a lease time (`hold`) under 2 s, one second is sent anyway. Otherwise slow heartbeats would make
+//!   the address disappear. On a completely frozen host, the address can then outlive the deadline by up to
+//!   1.4 s. The gate is exact, and it also drops ARP replies.
+//! * IPv6 addresses skip duplicate address detection (`IFA_F_NODAD`). It would take a second, and the
+//!   previous owner's lease has expired. Their preferred lifetime is 0, so other programs do not pick them as
+//!   a source address.
+//! * An address gets no route of its own (`IFA_F_NOPREFIXROUTE`) if the device already has an address whose
+//!   network contains it.
+//! * The first IPv4 address of a subnet on a device is the *primary*. Only the primary gets a route, and
+//!   deleting it deletes the others. So the host's own address must stay ahead of woodward's: see
+//!   [`AddressSnapshot::state_of`] and [`remove`].
 
 use std::collections::HashMap;
 use std::io;
@@ -42,36 +49,36 @@ const IFA_PROTO: u16 = 11;
 const IFA_F_SECONDARY: u32 = 0x01;
 const IFA_F_NODAD: u32 = 0x02;
 const IFA_F_NOPREFIXROUTE: u32 = 0x200;
-/// Who has put an address up: above what the kernel uses itself, and nobody's else as far as is known.
+/// The `IFA_PROTO` value that marks woodward's addresses. It is above the values that the kernel uses, and no
+/// other program is known to use it.
 const OURS: u8 = 0x77;
 const LABEL: &str = ":ww";
-/// IPv6 addresses have no label. What is up for a time, and preferred for none, without detection of doubles, is ours: nobody else
-/// says all of that.
+/// The lifetime of an address that never expires.
 const FOR_EVER: u32 = u32::MAX;
-/// Longest name of a device, or label, without its end.
+/// The maximum length of a device name or label, without the NUL byte.
 const NAME: usize = 15;
 
 /// A network interface.
 #[derive(Clone, Debug)]
 pub(super) struct Device {
     pub index: u32,
-    /// `ARPHRD_*`.
+    /// The hardware type (`ARPHRD_*`).
     pub kind: u16,
-    /// `IFF_*`.
+    /// The interface flags (`IFF_*`).
     pub flags: u32,
     pub mac: Vec<u8>,
     /// The value of `net.ipv4.conf.DEVICE.promote_secondaries`.
     promotes: bool,
 }
 
-/// An address that is up.
+/// An address that is assigned to an interface.
 #[derive(Clone, Debug)]
 struct Held {
     index: u32,
     ip: IpAddr,
     prefix: u8,
     ours: bool,
-    /// `IFA_F_*`.
+    /// The address flags (`IFA_F_*`).
     flags: u32,
 }
 
@@ -88,11 +95,11 @@ impl Held {
 
 /// The state of one virtual address on this host.
 pub(crate) struct Condition {
-    /// The message with which the keeper renews it; `None` if it is not on its device.
+    /// The message with which the keeper renews the address, or `None` if the address is not on its device.
     pub renewal: Option<Renewal>,
-    /// The device has an address of the host's own in a network that contains it.
+    /// The device has an address of the host's own whose network contains the virtual address.
     pub has_host_address: bool,
-    /// It is the primary address, and an address of the host's own depends on it.
+    /// The virtual address is the primary one, and an address of the host's own depends on it.
     pub displaces_host_address: bool,
 }
 
@@ -129,13 +136,13 @@ impl Survey {
     }
 }
 
-/// Whether an address could be put up.
+/// Checks that an address can be added.
 pub(crate) fn check(address: &Address) -> Result<(), NetError> {
     let kernel = Kernel::route().map_err(NetError::Unknown)?;
     place(&kernel, address).map(|_| ())
 }
 
-/// Puts an address up for `left`, or gives it that time if it is up.
+/// Adds an address with the lifetime `left`, or sets that lifetime if the address is already there.
 pub(crate) fn put(address: &Address, left: Duration) -> Result<(), NetError> {
     let kernel = Kernel::route().map_err(NetError::Unknown)?;
     let (device, flags) = place(&kernel, address)?;
@@ -144,7 +151,7 @@ pub(crate) fn put(address: &Address, left: Duration) -> Result<(), NetError> {
     put.map(|_| ()).map_err(|why| NetError::Address { what: "add", address: address.clone(), why })
 }
 
-/// What renews it.
+/// Returns the messages that renew and remove an address.
 pub(crate) fn renewal(address: &Address) -> Result<Renewal, NetError> {
     let kernel = Kernel::route().map_err(NetError::Unknown)?;
     let (device, flags) = place(&kernel, address)?;
@@ -157,7 +164,7 @@ pub(crate) fn remove(address: &Address) -> Result<(), NetError> {
     let held = list(&kernel).map_err(NetError::Unknown)?;
     for one in held.iter().filter(|one| one.ip == address.ip && one.ours) {
         match delete(&kernel, address, one, held.iter().any(|other| one.leads(other))) {
-            // It has gone by itself meanwhile.
+            // The address has expired in the meantime.
             Err(e) if e.raw_os_error() == Some(libc::EADDRNOTAVAIL) => {}
             Err(why) => return Err(NetError::Address { what: "remove", address: address.clone(), why }),
             Ok(()) => {}
@@ -180,7 +187,7 @@ fn delete(kernel: &Kernel, address: &Address, one: &Held, has_secondaries: bool)
     deleted
 }
 
-/// The device of an address, if it is up there and ours.
+/// Returns the device of an address, if woodward has added the address there and it is still assigned.
 pub(super) fn held(address: &Address) -> Option<Device> {
     let kernel = Kernel::route().ok()?;
     let device = device(&kernel, &address.device).ok()??;
@@ -188,7 +195,7 @@ pub(super) fn held(address: &Address) -> Option<Device> {
     held.iter().any(|h| h.ip == address.ip && h.ours && h.index == device.index).then_some(device)
 }
 
-/// Where an address goes, and its flags.
+/// Checks that an address can be added, and returns its device and the flags to use.
 fn place(kernel: &Kernel, address: &Address) -> Result<(Device, u32), NetError> {
     let device = device(kernel, &address.device).map_err(NetError::Unknown)?;
     let device = device.ok_or_else(|| NetError::NoDevice(address.clone()))?;
@@ -217,7 +224,7 @@ fn message(address: &Address, index: u32, flags: u32) -> Renewal {
     let mut message = Message::new(RTM_NEWADDR, CREATE | REPLACE, &fixed(address.ip, address.prefix, index));
     named(&mut message, address);
     message.add(IFA_FLAGS, &flags.to_ne_bytes()).add(IFA_PROTO, &[OURS]);
-    // Preferred, valid, and two times that the kernel fills in.
+    // The fields are the preferred lifetime, the valid lifetime, and two timestamps that the kernel fills in.
     message.add(IFA_CACHEINFO, &[0; 16]);
     if address.ip.is_ipv4() {
         message.lifetime(16, Unit::Seconds);
@@ -241,7 +248,8 @@ fn named(message: &mut Message, address: &Address) {
     }
 }
 
-/// The kernel takes any, and no longer one than the name of a device.
+/// Returns the label for woodward's addresses on a device. The kernel accepts any label that is no longer
+/// than a device name may be.
 fn label(device: &str) -> String {
     let room = (0..=NAME - LABEL.len()).rev().find(|room| device.is_char_boundary(*room)).unwrap_or(0);
     format!("{}{LABEL}", &device[..room.min(device.len())])
@@ -253,7 +261,7 @@ fn fixed(ip: IpAddr, prefix: u8, index: u32) -> [u8; 8] {
     [family as u8, prefix, 0, 0, i[0], i[1], i[2], i[3]]
 }
 
-/// A device by its name.
+/// Looks up a device by name.
 fn device(kernel: &Kernel, name: &str) -> io::Result<Option<Device>> {
     if name.is_empty() || name.len() > NAME {
         return Ok(None);
@@ -313,7 +321,7 @@ fn set_promotes(kernel: &Kernel, index: u32, on: bool) -> io::Result<()> {
     kernel.ask(message.bytes()).map(drop)
 }
 
-/// All addresses of this network namespace.
+/// Lists all addresses in this network namespace.
 fn list(kernel: &Kernel) -> io::Result<Vec<Held>> {
     let answers = kernel.ask(Message::new(RTM_GETADDR, DUMP, &[0; 8]).bytes())?;
     Ok(answers
@@ -343,8 +351,10 @@ fn address(body: &[u8]) -> Option<Held> {
     }
     let [preferred, valid] = times;
     let six = i32::from(*body.first()?) == libc::AF_INET6;
+    // IPv6 addresses have no label. Only woodward combines a finite lifetime, a preferred lifetime of zero
+    // and no duplicate address detection.
     ours |= six && flags & IFA_F_NODAD != 0 && preferred == 0 && valid != FOR_EVER;
-    // IPv6 has no local address unless there is a peer.
+    // An IPv6 address has `IFA_LOCAL` only if it has a peer.
     Some(Held { index, ip: local.or(peer)?, prefix, ours, flags })
 }
 
@@ -357,7 +367,7 @@ fn ip(value: &[u8]) -> Option<IpAddr> {
     four.ok().or_else(|| Some(IpAddr::V6(Ipv6Addr::from(<[u8; 16]>::try_from(value).ok()?))))
 }
 
-/// The bytes of an address, as they go over the wire.
+/// Returns the bytes of an address in network byte order.
 pub(super) fn octets(ip: IpAddr) -> Vec<u8> {
     match ip {
         IpAddr::V4(ip) => ip.octets().to_vec(),
@@ -365,7 +375,7 @@ pub(super) fn octets(ip: IpAddr) -> Vec<u8> {
     }
 }
 
-/// Whether `ip` is in the network of an address.
+/// Returns whether `ip` is in the network `address/prefix`.
 fn contains(address: IpAddr, prefix: u8, ip: IpAddr) -> bool {
     let (network, ip) = (octets(address), octets(ip));
     let bit = |bytes: &[u8], n: usize| bytes[n / 8] >> (7 - n % 8) & 1;

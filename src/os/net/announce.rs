@@ -1,4 +1,4 @@
-//! Tells the neighbours who has an address now: gratuitous ARP (an announcement of RFC 5227), unsolicited neighbour
+//! Announces a moved address to the neighbours, with gratuitous ARP (RFC 5227) or an unsolicited neighbour
 //! advertisement (RFC 4861, 7.2.6).
 
 use std::io;
@@ -9,19 +9,20 @@ use std::time::Duration;
 use super::address::{self, Device};
 use crate::plan::failover::Address;
 
-/// Pauses before each announcement. Linux does not believe a second change within a second (`locktime`), switches may be
-/// learning: three at once and one later reach everybody.
+/// The delay before each announcement. Linux ignores a second change within one second (`locktime`), and
+/// switches may still be learning. Three quick announcements and a later one cover both cases.
 const PAUSES: [Duration; 4] =
     [Duration::ZERO, Duration::from_millis(500), Duration::from_millis(500), Duration::from_secs(9)];
 const ARPHRD_ETHER: u16 = 1;
 const BROADCAST: [u8; 6] = [0xff; 6];
 
-/// Announces addresses as long as they are up here.
+/// Announces each address repeatedly, as long as it is assigned on this host.
 pub(super) async fn announce(addresses: &[Address]) {
     for pause in PAUSES {
         tokio::time::sleep(pause).await;
         for address in addresses {
-            // Asked right before, each time: who announces what has gone elsewhere takes it away from there.
+            // Check right before each announcement. Announcing an address that has moved would divert traffic
+            // from its new owner.
             if let Some(device) = address::held(address) {
                 let _ = once(address.ip, &device);
             }
@@ -29,7 +30,7 @@ pub(super) async fn announce(addresses: &[Address]) {
     }
 }
 
-/// One announcement. Devices without neighbours (loopback, tunnels) need none.
+/// Sends one announcement. Devices without neighbours, such as loopback and tunnels, are skipped.
 pub(super) fn once(ip: IpAddr, device: &Device) -> io::Result<()> {
     let Ok(mac) = <[u8; 6]>::try_from(device.mac.as_slice()) else { return Ok(()) };
     if device.kind != ARPHRD_ETHER || device.flags & libc::IFF_NOARP as u32 != 0 {
@@ -44,7 +45,7 @@ pub(super) fn once(ip: IpAddr, device: &Device) -> io::Result<()> {
 fn arp(ip: Ipv4Addr, mac: [u8; 6], index: u32) -> io::Result<()> {
     let protocol = (libc::ETH_P_ARP as u16).to_be();
     let socket = socket(libc::AF_PACKET, libc::SOCK_DGRAM, protocol.into())?;
-    // SAFETY: plain numbers; all zeros is a value of it.
+    // SAFETY: a zeroed `sockaddr_ll` is valid.
     let mut to: libc::sockaddr_ll = unsafe { std::mem::zeroed() };
     to.sll_family = libc::AF_PACKET as u16;
     to.sll_protocol = protocol;
@@ -54,7 +55,7 @@ fn arp(ip: Ipv4Addr, mac: [u8; 6], index: u32) -> io::Result<()> {
     send(&socket, &request(ip, mac), &to)
 }
 
-/// An ARP request for the address by the one who has it.
+/// Builds a gratuitous ARP request, in which the owner of an address asks for that address.
 fn request(ip: Ipv4Addr, mac: [u8; 6]) -> Vec<u8> {
     let ethernet_ipv4_request = [0, 1, 8, 0, 6, 4, 0, 1];
     [&ethernet_ipv4_request[..], &mac, &ip.octets(), &[0; 6], &ip.octets()].concat()
@@ -63,12 +64,12 @@ fn request(ip: Ipv4Addr, mac: [u8; 6]) -> Vec<u8> {
 fn advertisement(ip: Ipv6Addr, mac: [u8; 6], index: u32) -> io::Result<()> {
     let socket = socket(libc::AF_INET6, libc::SOCK_RAW, libc::IPPROTO_ICMPV6)?;
     for option in [libc::IPV6_MULTICAST_HOPS, libc::IPV6_UNICAST_HOPS] {
-        // Anything else was not sent by a neighbour, and is dropped.
+        // Receivers drop neighbour discovery packets with any other hop limit.
         set(&socket, option, &255_i32)?;
     }
     set(&socket, libc::IPV6_MULTICAST_IF, &(index as i32))?;
     let from = sockaddr(SocketAddrV6::new(ip, 0, 0, 0));
-    // SAFETY: address and length belong together.
+    // SAFETY: the length is that of the address.
     let bound =
         unsafe { libc::bind(socket.as_raw_fd(), (&raw const from).cast(), size_of_val(&from) as u32) };
     if bound != 0 {
@@ -78,13 +79,14 @@ fn advertisement(ip: Ipv6Addr, mac: [u8; 6], index: u32) -> io::Result<()> {
     send(&socket, &neighbour(ip, mac), &sockaddr(SocketAddrV6::new(all_nodes, 0, 0, index)))
 }
 
-/// Kind 136, with *override*, and the link-layer address; the kernel puts in the checksum.
+/// Builds a neighbour advertisement (ICMPv6 type 136) with the override flag and the link-layer address. The
+/// kernel adds the checksum.
 fn neighbour(ip: Ipv6Addr, mac: [u8; 6]) -> Vec<u8> {
     [&[136, 0, 0, 0, 0x20, 0, 0, 0][..], &ip.octets(), &[2, 1], &mac].concat()
 }
 
 fn sockaddr(address: SocketAddrV6) -> libc::sockaddr_in6 {
-    // SAFETY: plain numbers; all zeros is a value of it.
+    // SAFETY: a zeroed `sockaddr_in6` is valid.
     let mut to: libc::sockaddr_in6 = unsafe { std::mem::zeroed() };
     to.sin6_family = libc::AF_INET6 as u16;
     to.sin6_addr.s6_addr = address.ip().octets();
@@ -93,18 +95,18 @@ fn sockaddr(address: SocketAddrV6) -> libc::sockaddr_in6 {
 }
 
 fn socket(family: i32, kind: i32, protocol: i32) -> io::Result<OwnedFd> {
-    // SAFETY: plain call.
+    // SAFETY: the call takes no pointers.
     let fd = unsafe { libc::socket(family, kind | libc::SOCK_CLOEXEC, protocol) };
     if fd < 0 {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: it is ours and open.
+    // SAFETY: the descriptor is new and has no other owner.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
 fn set(socket: &OwnedFd, option: i32, value: &i32) -> io::Result<()> {
     let length = size_of_val(value) as u32;
-    // SAFETY: value and length belong together.
+    // SAFETY: the length is that of the value.
     let set = unsafe {
         libc::setsockopt(
             socket.as_raw_fd(),
@@ -119,7 +121,7 @@ fn set(socket: &OwnedFd, option: i32, value: &i32) -> io::Result<()> {
 
 fn send<A>(socket: &OwnedFd, bytes: &[u8], to: &A) -> io::Result<()> {
     let (at, length) = (bytes.as_ptr().cast(), bytes.len());
-    // SAFETY: `A` is a socket address of its own length, `bytes` as long as is said.
+    // SAFETY: the lengths are those of `bytes` and of the socket address `A`.
     let sent = unsafe {
         let to = std::ptr::from_ref(to).cast();
         libc::sendto(socket.as_raw_fd(), at, length, libc::MSG_DONTWAIT, to, size_of::<A>() as u32)

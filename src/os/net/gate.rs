@@ -1,6 +1,7 @@
-//! The gate: nothing of a group leaves the host past the deadline, not even in the instant in which a frozen host wakes up.
+//! The gate: an nftables filter that drops a failover group's outgoing packets after the lease deadline. It
+//! works even in the instant in which a frozen host resumes.
 //!
-//! Two tables of nf_tables, named for this woodward, made in one transaction:
+//! It consists of two tables, which are named after this woodward instance and created in one transaction:
 //!
 //! ```text
 //! table inet woodward-.. {                                         table arp woodward-.. {
@@ -15,17 +16,26 @@
 //!     ip6 saddr @addresses6             ip6 saddr != @open6 counter drop } }
 //! ```
 //!
-//! Who is behind the gate is in the sets without a timeout, for whom it is open in those with one. Opening is one
-//! transaction for all of a group: *add, delete, add* of each of its elements, which is right whether or not it is there
-//! and gives it the new time. Whether an element has timed out is looked at for each packet, so nobody has to wake up for it.
+//! The sets without a timeout list the cgroups and addresses that are behind the gate. The sets with a
+//! timeout list those for which it is open.
 //!
-//! * A socket belongs to the control group of the process that made it. One that a service was given (socket activation)
-//!   is ours, not its: what it sends passes unless it comes from one of the group's addresses. So do connections it accepts.
-//! * What a service sends from a network namespace of its own does not pass here but is forwarded: it is not stopped.
-//! * Loopback, and all that is neither of the group nor from its addresses, is not looked at.
-//! * The time is counted like CLOCK_MONOTONIC: it stands still while the machine is suspended or its hypervisor has stopped it.
-//! * In a cgroup namespace the level counts from its root: Linux 6.11, and stable kernels since September 2024; before, the
-//!   first rule finds nobody there, the others work.
+//! Opening the gate for a group is one transaction that adds, deletes and adds each of its elements. That
+//! sets the new timeout whether or not the element exists. The kernel checks the timeout for each packet, so
+//! no process has to wake up to close the gate.
+//!
+//! The gate has these limits:
+//!
+//! * A socket belongs to the cgroup of the process that created it. A socket passed by socket activation
+//!   therefore belongs to woodward, and so do the connections accepted from it. Their packets are dropped
+//!   only if they come from one of the group's addresses.
+//! * Packets from a service's own network namespace are forwarded and do not pass this hook, so they are not
+//!   dropped.
+//! * Loopback traffic is never dropped. Neither is traffic from other cgroups and other addresses.
+//! * Timeouts run like `CLOCK_MONOTONIC`: they stop while the machine is suspended or paused by its
+//!   hypervisor.
+//! * In a cgroup namespace, the level is counted from the namespace's root. That needs Linux 6.11, or a
+//!   stable kernel from September 2024 or later. On older kernels the cgroup rule matches nothing there, but
+//!   the address rules still work.
 
 use std::io;
 use std::net::IpAddr;
@@ -50,36 +60,37 @@ const DELSETELEM: u16 = 14;
 const APPEND: u16 = 0x800;
 const NFPROTO_INET: u8 = 1;
 const NFPROTO_ARP: u8 = 3;
-/// What a set is of: kind for whoever lists it, and length. As nft numbers them.
+/// The key types of the sets, each as nft's type number and the key length. The type number is used only for
+/// listing.
 const CGROUP: (u32, u32) = (46, 8);
 const IPV4: (u32, u32) = (7, 4);
 const IPV6: (u32, u32) = (8, 16);
 const NFT_SET_TIMEOUT: u32 = 0x10;
 const LIST_ELEM: u16 = 1;
 const DATA_VALUE: u16 = 1;
-/// The register everything goes through.
+/// The nf_tables register that all expressions use.
 const REGISTER: u32 = 1;
-/// Interface number of loopback in every network namespace.
+/// The interface index of loopback, which is the same in every network namespace.
 const LOOPBACK: u32 = 1;
 
-/// One woodward's gate.
+/// The gate of one woodward instance.
 #[derive(Clone, Debug)]
 pub(super) struct Gate {
     table: String,
-    /// How deep the directories of groups are in the hierarchy.
+    /// The depth of the failover groups' cgroups in the hierarchy.
     level: u32,
 }
 
-/// A group, as the gate knows it.
+/// The cgroup and the addresses by which the gate identifies a failover group.
 #[derive(Clone, Debug)]
 pub(super) struct Member {
-    /// The inode of its cgroup; `None` if only addresses are meant.
+    /// The inode of the group's cgroup, or `None` to refer only to the addresses.
     cgroup: Option<u64>,
     addresses: Vec<IpAddr>,
 }
 
 impl Member {
-    /// The group whose processes are below `directory`, and its addresses.
+    /// Returns the member for the cgroup `directory` and these addresses.
     pub fn new(directory: &Path, addresses: &[IpAddr]) -> Result<Member, NetError> {
         let found = std::fs::metadata(directory);
         let cgroup = found.map_err(|why| NetError::Gate { what: "add a group to", why })?.ino();
@@ -92,7 +103,8 @@ impl Member {
         Member { cgroup: self.cgroup.filter(|_| self.cgroup != other.cgroup), addresses }
     }
 
-    /// Its elements: family of the table, sets of those behind the gate and of those for whom it is open, key.
+    /// Returns the member's set elements. Each has the table family, the set that lists members, the set that
+    /// lists open members, and the key.
     fn elements(&self) -> Vec<(u8, &'static str, &'static str, Vec<u8>)> {
         let mut all = Vec::new();
         all.extend(self.cgroup.map(|cgroup| (NFPROTO_INET, "groups", "open", cgroup.to_ne_bytes().to_vec())));
@@ -111,12 +123,13 @@ impl Member {
 }
 
 impl Gate {
-    /// The gate of this name; nothing is done yet.
+    /// Returns a handle to the gate with this table name, without changing the ruleset.
     pub fn new(table: String, level: u32) -> Gate {
         Gate { table, level }
     }
 
-    /// Puts it up, in place of one that is there, with these groups behind it and open for so long.
+    /// Sets up the gate, replacing any existing one. Each member is put behind it, and the gate is opened for
+    /// the given time.
     pub fn raise(&self, members: &[(Member, Duration)]) -> Result<(), NetError> {
         let mut batch = begin();
         for family in [NFPROTO_INET, NFPROTO_ARP] {
@@ -129,7 +142,7 @@ impl Gate {
         for (member, _) in members {
             self.behind(&mut batch, NEWSETELEM, member);
         }
-        send(end(batch).bytes(), "raise")?;
+        send(end(batch).bytes(), "set up")?;
         for (member, left) in members {
             self.open(member, *left)?;
         }
@@ -144,7 +157,7 @@ impl Gate {
         send(&lasting(&self.renewal(member), left), "open")
     }
 
-    /// Takes it away, if it is there.
+    /// Removes the gate, if it exists.
     pub fn remove(&self) -> Result<(), NetError> {
         let mut batch = begin();
         for family in [NFPROTO_INET, NFPROTO_ARP] {
@@ -154,24 +167,25 @@ impl Gate {
         send(end(batch).bytes(), "remove")
     }
 
-    /// Puts a group behind it.
+    /// Puts a group behind the gate.
     pub fn admit(&self, member: &Member) -> Result<(), NetError> {
         let mut batch = begin();
         self.behind(&mut batch, NEWSETELEM, member);
         send(end(batch).bytes(), "add a group to")
     }
 
-    /// Takes a group out from behind it.
+    /// Removes a group from the gate.
     pub fn dismiss(&self, member: &Member) -> Result<(), NetError> {
         let mut batch = begin();
-        // What is not there cannot be deleted, and a batch is done as a whole.
+        // Add the elements first. Deleting a missing element would fail the whole batch.
         self.behind(&mut batch, NEWSETELEM, member);
         self.behind(&mut batch, DELSETELEM, member);
         self.closed(&mut batch, member);
         send(end(batch).bytes(), "remove a group from")
     }
 
-    /// Opens it for a group, for the lifetime that is put into it; the end of it closes it.
+    /// Returns the renewal that opens the gate for a group for the given lifetime. Its `end` message closes
+    /// the gate.
     pub fn renewal(&self, member: &Member) -> Renewal {
         let mut open = begin();
         for (family, _, set, key) in member.elements() {
@@ -221,7 +235,7 @@ impl Gate {
                 let set = then(batch, NEWSET, family);
                 set.text(TABLE, &self.table).text(NAME, name).number(FLAGS, flags);
                 set.number(KEY_TYPE, kind).number(KEY_LEN, length).number(ID, id);
-                // For whoever lists it: in which order the bytes of a key are (1 the machine's, 2 the network's).
+                // This tells `nft list` the key's byte order: 1 is native, and 2 is network order.
                 let order = if kind == CGROUP.0 { 1 } else { 2 };
                 set.add(USERDATA, &[0, 4, order, 0, 0, 0]);
             }
@@ -297,7 +311,7 @@ impl Gate {
 const META_OIF: u32 = 5;
 const META_NFPROTO: u32 = 15;
 
-/// One expression of a rule.
+/// Appends one expression to a rule.
 fn expression(rule: &mut Message, name: &str, data: impl FnOnce(&mut Message)) {
     const NAME: u16 = 1;
     const DATA: u16 = 2;
@@ -320,7 +334,7 @@ fn socket_group(rule: &mut Message, level: u32) {
     });
 }
 
-/// Bytes of the network header.
+/// Appends an expression that loads bytes from the network header.
 fn header(rule: &mut Message, offset: u32, length: u32) {
     const DREG: u16 = 1;
     const BASE: u16 = 2;
@@ -346,7 +360,8 @@ fn compare(rule: &mut Message, value: &[u8]) {
     });
 }
 
-/// What `load` finds is in the set `behind` and not in `open`: counted and dropped.
+/// Appends expressions that count and drop a packet if the value from `load` is in the set `behind` but not
+/// in `open`.
 fn drop_unless_open(rule: &mut Message, behind: &str, open: &str, load: impl Fn(&mut Message)) {
     const SET: u16 = 1;
     const SREG: u16 = 2;
@@ -375,7 +390,7 @@ fn verdict(rule: &mut Message, code: libc::c_int) {
     });
 }
 
-/// The transaction that the messages behind it are part of.
+/// Starts a batch. The messages that follow form one transaction.
 fn begin() -> Message {
     Message::new(NFNL_MSG_BATCH_BEGIN, 0, &fixed(0, NFNL_SUBSYS_NFTABLES))
 }

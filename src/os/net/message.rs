@@ -1,5 +1,6 @@
-//! Netlink messages: written byte by byte, sent and answered at once. The kernel carries a request out inside `sendto`, so
-//! whatever it has to say is there to be read when that returns.
+//! Builds netlink messages and exchanges them with the kernel.
+//!
+//! The kernel processes a request inside `sendto`, so its replies can be read as soon as that call returns.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -11,39 +12,40 @@ use nix::sys::socket::{
 
 use super::{Place, Renewal, Unit};
 
-/// `NLM_F_*` of `linux/netlink.h`.
+/// Marks a message as a request. This and the next three constants are `NLM_F_*` flags from
+/// `linux/netlink.h`.
 pub(super) const REQUEST: u16 = 0x1;
-/// The whole table.
+/// Requests all entries of a table.
 pub(super) const DUMP: u16 = 0x300;
-/// In place of what is there.
+/// Replaces an existing object.
 pub(super) const REPLACE: u16 = 0x100;
-/// Make it.
+/// Creates the object if it does not exist.
 pub(super) const CREATE: u16 = 0x400;
 const NESTED: u16 = 0x8000;
 const NLMSG_ERROR: u16 = 2;
 const NLMSG_DONE: u16 = 3;
 const HEADER: usize = 16;
-/// What the kernel puts into one datagram of a dump at most.
+/// The maximum size of one datagram in a dump.
 const DATAGRAM: usize = 64 << 10;
 
-/// One message, or several one behind the other.
+/// A buffer with one or more netlink messages.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Message {
     bytes: Vec<u8>,
     places: Vec<Place>,
-    /// Where the last message begins.
+    /// The offset of the last message.
     begin: usize,
 }
 
 impl Message {
-    /// A message with the fixed part of its kind, attributes to follow.
+    /// Starts a message with the fixed header of its type. Attributes are added afterwards.
     pub fn new(kind: u16, flags: u16, fixed: &[u8]) -> Message {
         let mut message = Message::default();
         message.then(kind, flags, fixed);
         message
     }
 
-    /// Another message behind what is there.
+    /// Starts another message after the existing ones.
     pub fn then(&mut self, kind: u16, flags: u16, fixed: &[u8]) -> &mut Message {
         self.begin = self.bytes.len();
         self.bytes.extend([0; 4]);
@@ -54,7 +56,7 @@ impl Message {
         self.measured()
     }
 
-    /// An attribute.
+    /// Appends an attribute.
     pub fn add(&mut self, kind: u16, value: &[u8]) -> &mut Message {
         self.bytes.extend(((value.len() + 4) as u16).to_ne_bytes());
         self.bytes.extend(kind.to_ne_bytes());
@@ -62,17 +64,17 @@ impl Message {
         self.measured()
     }
 
-    /// A text with its end.
+    /// Appends a NUL-terminated string attribute.
     pub fn text(&mut self, kind: u16, value: &str) -> &mut Message {
         self.add(kind, &[value.as_bytes(), &[0]].concat())
     }
 
-    /// A number in the network's order, as netfilter has it.
+    /// Appends a `u32` attribute in network byte order, as netfilter expects.
     pub fn number(&mut self, kind: u16, value: u32) -> &mut Message {
         self.add(kind, &value.to_be_bytes())
     }
 
-    /// Attributes within one.
+    /// Appends a nested attribute, whose contents `inside` adds.
     pub fn nest(&mut self, kind: u16, inside: impl FnOnce(&mut Message)) -> &mut Message {
         let at = self.bytes.len();
         self.add(kind | NESTED, &[]);
@@ -82,24 +84,24 @@ impl Message {
         self
     }
 
-    /// The lifetime goes into the last attribute, so many bytes into it.
+    /// Marks a lifetime field that starts `from_end` bytes before the current end of the buffer.
     pub fn lifetime(&mut self, value: usize, unit: Unit) -> &mut Message {
         let at = self.bytes.len() - value;
         self.places.push(Place { at: at as u32, unit });
         self
     }
 
-    /// What this is as a renewal, with what takes it away again.
+    /// Converts the buffer into a renewal. `end` is the message that undoes it.
     pub fn renewal(self, protocol: i32, end: Message) -> Renewal {
         Renewal { protocol, renew: self.bytes, places: self.places, end: end.bytes }
     }
 
-    /// As it goes out.
+    /// Returns the encoded messages.
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// Everything is padded to four bytes; the header has the length of its message.
+    /// Pads the buffer to a multiple of four bytes, and updates the length in the last message's header.
     fn measured(&mut self) -> &mut Message {
         self.bytes.resize(self.bytes.len().next_multiple_of(4), 0);
         let length = (self.bytes.len() - self.begin) as u32;
@@ -108,19 +110,19 @@ impl Message {
     }
 }
 
-/// A socket to the kernel.
+/// A netlink socket.
 #[derive(Debug)]
 pub(super) struct Kernel {
     fd: OwnedFd,
 }
 
 impl Kernel {
-    /// For addresses and devices.
+    /// Opens an rtnetlink socket, for addresses and devices.
     pub fn route() -> io::Result<Kernel> {
         Kernel::open(SockProtocol::NetlinkRoute)
     }
 
-    /// For the packet filter.
+    /// Opens a netfilter socket, for the gate.
     pub fn netfilter() -> io::Result<Kernel> {
         Kernel::open(SockProtocol::NetlinkNetFilter)
     }
@@ -131,8 +133,8 @@ impl Kernel {
         Ok(Kernel { fd })
     }
 
-    /// Sends, and returns the messages (kind, and what is behind the header) that came back. The first error of the kernel
-    /// is the error.
+    /// Sends a request, and returns the type and body of each reply. Fails with the first error that the
+    /// kernel returns.
     pub fn ask(&self, request: &[u8]) -> io::Result<Vec<(u16, Vec<u8>)>> {
         sendto(self.fd.as_raw_fd(), request, &NetlinkAddr::new(0, 0), MsgFlags::empty())?;
         let mut answers = Vec::new();
@@ -175,7 +177,7 @@ fn messages(datagram: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
     })
 }
 
-/// The attributes of a message, behind its fixed part.
+/// Parses the attributes that follow the fixed header of a message.
 pub(super) fn attributes(bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
     let mut rest = bytes;
     std::iter::from_fn(move || {

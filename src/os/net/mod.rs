@@ -1,36 +1,38 @@
-//! What the network sees of a group: its addresses, and a gate that nothing of it passes when its right to run is over.
-//! Both are held by the kernel with a lifetime, so that they end though every process of the host is frozen:
+//! The network presence of a failover group: its virtual addresses, and a *gate* that drops its outgoing
+//! packets once the lease has expired.
+//!
+//! The kernel holds both with a lifetime, so they expire even if every process on the host is frozen. The
+//! keeper renews both each time the lease is extended.
+//!
+//! | | Lifetime | Expiry |
+//! |---|---|---|
+//! | Address | Whole seconds | The kernel removes it within 0.4 s, and stops answering ARP and neighbour requests |
+//! | Gate | Milliseconds | Each outgoing packet is checked, and dropped if the entry has timed out |
+//!
+//! The caller that runs the group performs these steps in order:
 //!
 //! ```text
-//!            lifetime                 renewed            what ends it
-//! address    whole seconds            by the keeper      the kernel, within 0.4 s; ARP and neighbour answers stop too
-//! gate       milliseconds             at each Arm        the packet itself, on its way out, that finds no entry any more
+//! join       Net::new, Net::clear               remove anything left by an earlier run
+//!            Net::raise                         set up the empty gate (only if some group uses it)
+//! start      Presence::check                    the interfaces exist and the addresses are free, or the start fails
+//!            Presence::admit                    put the group behind the closed gate
+//!            lease.bind(.., presence.hidden())  the keeper opens the gate until the deadline
+//!            services ... ready
+//!            Presence::appear(left)             add the addresses
+//!            lease.bind(.., presence.shown())   the keeper renews the addresses too
+//!            Presence::announce                 notify the neighbours, four times
+//! stop       lease.bind(.., presence.hidden())  stop renewing the addresses, so that they cannot come back
+//!            Presence::vanish                   remove the addresses
+//!            services ... stopped
+//!            lease.unbind; Presence::dismiss    remove the group from the gate
+//! deadline   (keeper)                           kill the group, then send the `end` message of each renewal
+//! rejected   Net::mend                          restore the gate after a renewal failed because the ruleset was flushed
+//! heartbeat  address::AddressSnapshot           restore addresses that another program has removed
+//! leave      Net::clear
 //! ```
 //!
-//! The order of a group's life, each step by whoever runs the group:
-//!
-//! ```text
-//! join      Net::new, Net::clear            whatever an earlier life left is gone
-//!           Net::raise                      the gate stands, nobody is behind it (only if some group wants it)
-//! start     Presence::check                 devices are there, addresses are free: else the start has failed
-//!           Presence::admit                 the group is behind the gate, and the gate is closed
-//!           lease.bind(.., presence.hidden())    the keeper opens it, and keeps it open until the deadline
-//!           services ... ready
-//!           Presence::appear(left)          addresses up
-//!           lease.bind(.., presence.shown())     the keeper renews them too
-//!           Presence::announce              to the neighbours, four times
-//! stop      lease.bind(.., presence.hidden())    no renewal brings back what goes now
-//!           Presence::vanish                addresses gone
-//!           services ... stopped
-//!           lease.unbind; Presence::dismiss      out of the gate
-//! deadline  (keeper)                        kills, then sends the `end` of each renewal
-//! refused   Net::mend                       the keeper was refused a renewal: somebody has flushed the ruleset
-//! each beat address::Survey                addresses that were removed from outside are restored
-//! leave     Net::clear
-//! ```
-//!
-//! All calls ask the kernel and return at once, unless somebody else holds its locks (a driver that is being reset, a
-//! ruleset of many thousand lines): they are short, and may be made on any thread.
+//! All calls are short and may be made on any thread. They block only if something else holds the kernel's
+//! locks, such as a driver reset or the loading of a very large ruleset.
 
 pub(crate) mod address;
 mod announce;
@@ -46,7 +48,8 @@ use super::cgroup;
 use super::lease::{Place, Renewal, Unit};
 use crate::plan::failover::Address;
 
-/// The message of a renewal for a lifetime: as the keeper makes it, but of seconds there is always one.
+/// Returns a renewal's message with the lifetime `left` filled in. Unlike the keeper, this rounds each
+/// lifetime up to at least one unit.
 fn lasting(renewal: &Renewal, left: Duration) -> Vec<u8> {
     let mut bytes = renewal.renew.clone();
     for place in &renewal.places {
@@ -65,59 +68,60 @@ fn lasting(renewal: &Renewal, left: Duration) -> Vec<u8> {
     bytes
 }
 
-/// Why the network does not show a group as it should.
+/// An error in setting up a group's virtual addresses or gate.
 #[derive(Debug, thiserror::Error)]
 pub enum NetError {
-    /// There is no such network interface.
+    /// The network interface does not exist.
     #[error("cannot add {0}: there is no network interface {device}", device = .0.device)]
     NoDevice(Address),
-    /// It is switched off.
+    /// The network interface is down.
     #[error("cannot add {0}: {device} is down", device = .0.device)]
     DeviceDown(Address),
-    /// Somebody else has put the same address up on this host.
+    /// The address is already on this host, and woodward did not add it there.
     #[error("cannot add {address}: it is already on {on}, and woodward did not add it")]
     Taken {
         /// The address.
         address: Address,
-        /// The network interface that has it.
+        /// The network interface that has the address.
         on: String,
     },
-    /// There is no time left in which it might be up.
+    /// The lease has no time left, so the address must not be added.
     #[error("cannot add {0}: the lease has expired")]
     Over(Address),
-    /// The kernel refuses.
+    /// The kernel rejected an operation on an address.
     #[error("cannot {what} {address}: {why}")]
     Address {
-        /// `put up`, `take down`, `announce`.
+        /// The operation: `add` or `remove`.
         what: &'static str,
         /// The address.
         address: Address,
-        /// Its word.
+        /// The kernel's error.
         why: io::Error,
     },
-    /// The network interfaces cannot be listed.
+    /// The network interfaces or their addresses cannot be listed.
     #[error("cannot query the kernel for addresses: {0}")]
     Unknown(io::Error),
-    /// There is no gate.
+    /// An operation on the gate failed.
     #[error("cannot {what} the gate: {why}")]
     Gate {
-        /// `raise`, `put a group behind`, ...
+        /// The operation, such as `set up` or `add a group to`.
         what: &'static str,
-        /// What the system said.
+        /// The operating system's error.
         why: io::Error,
     },
-    /// Groups of processes are not known to the kernel here.
-    #[error("cannot raise the gate: {0} is not in a cgroup v2 hierarchy")]
+    /// The gate needs cgroup v2, and this directory is not in such a hierarchy.
+    #[error("cannot set up the gate: {0} is not in a cgroup v2 hierarchy")]
     NoGroups(PathBuf),
 }
 
 impl NetError {
-    /// A network interface that is not there yet, or not up: it may come by itself.
+    /// Returns whether the error may clear by itself, as when an interface does not exist yet or is not up
+    /// yet.
     pub fn may_pass(&self) -> bool {
         matches!(self, NetError::NoDevice(_) | NetError::DeviceDown(_))
     }
 
-    /// What to do about it.
+    /// Returns a hint on how to fix the error, if there is one.
     pub fn hint(&self) -> Option<&'static str> {
         let (NetError::Address { why, .. } | NetError::Gate { why, .. } | NetError::Unknown(why)) = self
         else {
@@ -125,28 +129,29 @@ impl NetError {
                 NetError::Taken { .. } => Some(
                     "a virtual address must be configured only in [failover]: remove it from the interface (ip addr del)",
                 ),
-                NetError::DeviceDown(_) => Some("ip link set DEVICE up"),
+                NetError::DeviceDown(_) => Some("bring the interface up: ip link set DEVICE up"),
                 _ => None,
             };
         };
         match (why.raw_os_error()?, self) {
-            (libc::EPERM | libc::EACCES, _) => Some("addresses and the gate need root, or CAP_NET_ADMIN"),
+            (libc::EPERM | libc::EACCES, _) => Some("run as root or with CAP_NET_ADMIN to use virtual addresses and the gate"),
             (
                 libc::EAFNOSUPPORT | libc::EOPNOTSUPP | libc::EPROTONOSUPPORT | libc::ENOENT,
                 NetError::Gate { .. },
-            ) => Some("the kernel needs nf_tables and nft_socket (CONFIG_NFT_SOCKET)"),
+            ) => Some("use a kernel with nf_tables and nft_socket (CONFIG_NFT_SOCKET)"),
             _ => None,
         }
     }
 }
 
-/// This woodward's part of the host's network. Cheap to clone; it has no state but the kernel's.
+/// This woodward instance's part of the host's network configuration. It is cheap to clone, because all state
+/// is in the kernel.
 #[derive(Clone, Debug)]
 pub struct Net {
     gate: gate::Gate,
 }
 
-/// What the network sees of one group.
+/// The virtual addresses and the gate membership of one failover group.
 #[derive(Clone, Debug)]
 pub struct Presence {
     gate: Option<(gate::Gate, gate::Member)>,
@@ -154,36 +159,37 @@ pub struct Presence {
 }
 
 impl Net {
-    /// `state` is the state directory, whose number names the gate; `root` the directory of all control groups, one below
-    /// it for each group.
+    /// Creates a handle. The gate is named after the state directory `state`. `root` is woodward's root
+    /// cgroup, which has one child for each failover group.
     pub fn new(state: &Path, root: &Path) -> Result<Net, NetError> {
         let name = cgroup::id_of(state).map_err(|why| NetError::Gate { what: "name", why })?;
         let level = cgroup::level(root).ok_or_else(|| NetError::NoGroups(root.to_owned()))? + 1;
         Ok(Net { gate: gate::Gate::new(name, level) })
     }
 
-    /// Takes away the gate, and of these addresses those that are up and ours. What fails does not keep the rest.
+    /// Removes the gate, and those of `addresses` that woodward has added. Continues after errors and returns
+    /// them all.
     pub fn clear(&self, addresses: &[Address]) -> Vec<NetError> {
         let mut errors: Vec<NetError> = self.gate.remove().err().into_iter().collect();
         errors.extend(addresses.iter().filter_map(|address| address::remove(address).err()));
         errors
     }
 
-    /// Puts up the gate, with nobody behind it. One that is there is replaced.
+    /// Sets up an empty gate, replacing any existing one.
     pub fn raise(&self) -> Result<(), NetError> {
         self.gate.raise(&[])
     }
 
-    /// Puts it up again after somebody has taken it away, with the groups that run behind it, and open for as long as their
-    /// right to run lasts.
+    /// Sets up the gate again after another program has removed it. The running `groups` are put behind it,
+    /// and it is open to them for `left`.
     pub fn mend(&self, groups: &[&Presence], left: Duration) -> Result<(), NetError> {
         let members: Vec<_> =
             groups.iter().filter_map(|p| Some((p.gate.as_ref()?.1.clone(), left))).collect();
         self.gate.raise(&members)
     }
 
-    /// A group's part: `directory` is that of its control group, which must be there if it wants the gate and stay there as
-    /// long as it runs: the kernel knows it by its number.
+    /// Returns the presence of one group. `directory` is the group's cgroup. If `gate` is set, that cgroup
+    /// must exist now and while the group runs, because the gate identifies it by inode.
     pub fn presence(
         &self,
         directory: &Path,
@@ -200,12 +206,13 @@ impl Presence {
     /// The presence of a group that has neither a gate nor addresses.
     pub(crate) const NONE: Presence = Presence { gate: None, addresses: Vec::new() };
 
-    /// Whether the addresses could be put up: their devices are there and up, and nobody else has them on this host.
+    /// Checks that the addresses can be added: their interfaces exist and are up, and they are not already in
+    /// use on this host.
     pub fn check(&self) -> Result<(), NetError> {
         self.addresses.iter().try_for_each(address::check)
     }
 
-    /// Puts the group behind the gate, which is closed for it until the keeper opens it.
+    /// Puts the group behind the gate. Its packets are dropped until the keeper opens the gate.
     pub fn admit(&self) -> Result<(), NetError> {
         self.gate.as_ref().map_or(Ok(()), |(gate, member)| gate.admit(member))
     }
@@ -232,17 +239,17 @@ impl Presence {
         &self.addresses
     }
 
-    /// Takes it out from behind the gate.
+    /// Removes the group from the gate.
     pub fn dismiss(&self) -> Result<(), NetError> {
         self.gate.as_ref().map_or(Ok(()), |(gate, member)| gate.dismiss(member))
     }
 
-    /// What the keeper renews while the addresses are not up.
+    /// Returns the renewals to use while the addresses are down. They cover only the gate.
     pub fn hidden(&self) -> Vec<Renewal> {
         self.gate.iter().map(|(gate, member)| gate.renewal(member)).collect()
     }
 
-    /// What it renews while they are.
+    /// Returns the renewals to use while the addresses are up. They cover the gate and the addresses.
     pub fn shown(&self) -> Result<Vec<Renewal>, NetError> {
         let mut renewals = self.hidden();
         for address in &self.addresses {
@@ -251,7 +258,7 @@ impl Presence {
         Ok(renewals)
     }
 
-    /// Puts the addresses up for `left`. If one cannot be, none is.
+    /// Adds the addresses with the lifetime `left`. If one cannot be added, all are removed again.
     pub fn appear(&self, left: Duration) -> Result<(), NetError> {
         if let Some(address) = self.addresses.first().filter(|_| left.is_zero()) {
             return Err(NetError::Over(address.clone()));
@@ -263,15 +270,16 @@ impl Presence {
         done
     }
 
-    /// Takes them down: all that can be; the first error.
+    /// Removes as many of the addresses as possible, and returns the first error.
     pub fn vanish(&self) -> Result<(), NetError> {
         let errors: Vec<_> = self.addresses.iter().filter_map(|a| address::remove(a).err()).collect();
         errors.into_iter().next().map_or(Ok(()), Err)
     }
 
-    /// Tells the neighbours where the addresses are now: three times over a second and once more after ten, for those who
-    /// missed it. Ends as soon as an address is no longer up here. Errors are not worth a failed start: neighbours find out
-    /// by themselves, later.
+    /// Announces the addresses to the neighbours: three times within a second, and once more after ten
+    /// seconds. An address that is no longer on this host is skipped.
+    ///
+    /// Errors are ignored, because the neighbours eventually find the new location by themselves.
     pub async fn announce(self) {
         announce::announce(&self.addresses).await;
     }

@@ -1,4 +1,4 @@
-//! Against the kernel, each test in a network namespace of its own.
+//! Tests against the real kernel. Each test runs in its own network namespace.
 #![allow(clippy::disallowed_methods, reason = "tools look at what we have done, and freeze who did it")]
 
 use std::fs;
@@ -13,7 +13,8 @@ use nix::sched::{CloneFlags, unshare};
 use super::message::Kernel;
 use super::*;
 
-/// Runs `test` on a thread with a network of its own: `v0` with 10.9.0.1/24 and fd09::1/64, its other end `v1`.
+/// Runs `test` on a thread in a new network namespace. It has a veth pair: `v0`, with 10.9.0.1/24 and
+/// fd09::1/64, and its peer `v1`.
 fn in_a_network(test: impl FnOnce() + Send + 'static) {
     let run = move || {
         unshare(CloneFlags::CLONE_NEWNET).expect("root can have a network of its own");
@@ -31,13 +32,13 @@ fn in_a_network(test: impl FnOnce() + Send + 'static) {
     }
 }
 
-/// The host at the other end: `v1` with 10.9.0.2 and fd09::2.
+/// The simulated host at the other end of the veth pair: `v1`, with 10.9.0.2 and fd09::2.
 struct Outside {
-    /// As `nsenter` takes it.
+    /// The path of its network namespace, for `nsenter`.
     network: String,
-    /// Listens there.
+    /// A UDP socket that listens on that host.
     sink: UdpSocket,
-    /// The thread that keeps the network ends with it.
+    /// Dropping this ends the thread that keeps the namespace alive.
     _end: Sender<()>,
 }
 
@@ -66,7 +67,7 @@ impl Outside {
         run("nsenter", &format!("--net={} ip {words}", self.network))
     }
 
-    /// Whether somebody answers for an address.
+    /// Returns whether an ARP request for this address is answered.
     fn answered(&self, ip: &str) -> bool {
         let command = format!("--net={} arping -q -f -c 1 -w 1 -I v1 {ip}", self.network);
         let status = Command::new("nsenter").args(command.split(' ')).status();
@@ -74,12 +75,12 @@ impl Outside {
     }
 }
 
-/// What has arrived at a socket.
+/// Reads all waiting datagrams from a socket, and returns how many there were.
 fn arrived(socket: &UdpSocket) -> usize {
     std::iter::from_fn(|| socket.recv_from(&mut [0; 64]).ok()).count()
 }
 
-/// The output of `ip WORDS`; this thread's network is its.
+/// Runs `ip` in this thread's network namespace, and returns its output.
 fn ip(words: &str) -> String {
     run("ip", words)
 }
@@ -91,7 +92,8 @@ fn run(program: &str, words: &str) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// What `ip` shows of `v0` after a change, so soon that no second of a lifetime has passed.
+/// Makes a change and returns the output of `ip addr show dev v0`. Retries until both happen within a second,
+/// so that no lifetime has counted down.
 fn shown_after(change: impl Fn()) -> String {
     let begun = Instant::now();
     loop {
@@ -119,7 +121,7 @@ fn until(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// A woodward's directories: state, and a group of control groups with one group in it.
+/// The directories of a woodward instance: a state directory, and a root cgroup with one failover group.
 struct Place {
     state: tempfile::TempDir,
     root: PathBuf,
@@ -140,14 +142,14 @@ impl Place {
         Net::new(self.state.path(), &self.root).expect("control groups are found")
     }
 
-    /// Runs a command in the group's second level, as services are.
+    /// Runs a command in a child cgroup of the failover group, like a service.
     fn spawn(&self, command: &[&str]) -> Child {
         let dir = self.group.join("service");
         fs::create_dir_all(&dir).expect("a control group");
         let procs = dir.join("cgroup.procs");
         let mut child = Command::new(command[0]);
         child.args(&command[1..]).stdin(Stdio::null()).stdout(Stdio::null());
-        // SAFETY: a file is opened and written to, nothing else.
+        // SAFETY: the closure only opens and writes a file.
         unsafe { child.pre_exec(move || fs::write(&procs, "0")) };
         child.spawn().expect("it starts")
     }
@@ -163,7 +165,8 @@ impl Drop for Place {
     }
 }
 
-/// Removes a control group with what is below it: a directory that is gone by now may have had the same number.
+/// Removes a cgroup and its descendants. Some may be left from an earlier state directory with the same inode
+/// number.
 fn remove(group: &Path) {
     let below = fs::read_dir(group).into_iter().flatten().flatten().map(|entry| entry.path());
     below.filter(|path| path.is_dir()).for_each(|path| remove(&path));
@@ -235,12 +238,13 @@ fn what_cannot_be_put_up_says_why() {
     });
 }
 
-/// A service that sends to the other host and over loopback every half millisecond, and can be frozen.
+/// A service that sends a datagram to the peer and one over loopback every half millisecond. It can be
+/// frozen.
 struct Writer<'a> {
     place: &'a Place,
     outside: &'a Outside,
     process: Child,
-    /// Gets what it sends over loopback.
+    /// Receives the datagrams that are sent over loopback.
     inside: UdpSocket,
 }
 
@@ -263,7 +267,7 @@ impl Writer<'_> {
         Writer { place, outside, process: place.spawn(&["python3", "-c", &text]), inside }
     }
 
-    /// Freezes, waits until that is done, and forgets what was sent before.
+    /// Freezes the service, waits until it is frozen, and discards the datagrams that it sent before.
     fn freeze(&self) {
         fs::write(self.place.group.join("cgroup.freeze"), "1").expect("it can be frozen");
         let events = self.place.group.join("cgroup.events");
@@ -275,7 +279,8 @@ impl Writer<'_> {
         fs::write(self.place.group.join("cgroup.freeze"), "0").expect("it can be thawed");
     }
 
-    /// Returns when what was let through before a change has arrived: it writes to the other host first, then over loopback.
+    /// Waits until all datagrams that passed the gate before a change have arrived. This works because the
+    /// service sends to the peer first, then over loopback.
     fn settle(&self) {
         self.sent(3);
     }
@@ -285,7 +290,7 @@ impl Writer<'_> {
         arrived(&self.inside);
     }
 
-    /// How much of what it sends arrives outside while it sends so much.
+    /// Returns how many datagrams reach the peer while `inside` of them arrive over loopback.
     fn sent(&self, inside: usize) -> usize {
         self.forget();
         let (mut out, mut done) = (0, 0);
@@ -329,7 +334,7 @@ fn nothing_leaves_a_host_that_wakes_up_too_late() {
         writer.settle();
         assert_eq!(writer.sent(50), 0, "nobody has opened it");
         for round in 0..12 {
-            // On a busy machine its time may be over before anything is sent.
+            // On a busy machine the gate may close again before anything is sent.
             until("an open gate", || {
                 renew(&presence.hidden(), Duration::from_millis(200)).expect("it is opened");
                 writer.sent(20 + round) > 0

@@ -1,20 +1,22 @@
-//! One datagram: what it says, who sent it, and the descriptors that came with it.
+//! Receives one sd_notify datagram with its text, its sender and its descriptors.
 
 use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::{FromRawFd, OwnedFd, RawFd};
 
-/// Bytes of the longest message; longer ones are cut behind their last whole line. sd_notify(3) promises 4 KiB.
+/// The maximum size of a message in bytes. A longer one is cut after its last complete line. sd_notify(3)
+/// guarantees only 4 KiB.
 const MAX_MESSAGE: usize = 64 << 10;
-/// Descriptors that the kernel lets travel with one message (`SCM_MAX_FD`), and who sent it, with their heads.
+/// The size of the control buffer: the maximum number of descriptors (`SCM_MAX_FD`), the sender's
+/// credentials, and their headers.
 const CONTROL: usize = 4 * 253 + 128;
 
-/// A message and its sender, as the kernel says.
+/// A message, with its sender as the kernel reports it.
 pub(super) struct Message {
     pub text: String,
     pub pid: i32,
     pub uid: u32,
-    /// Closed with the message.
+    /// The attached descriptors, which are closed when the message is dropped.
     pub descriptors: Vec<OwnedFd>,
 }
 
@@ -22,14 +24,16 @@ pub(super) struct Message {
 struct Control([u8; CONTROL]);
 
 impl Message {
-    /// The next one, if there is one.
+    /// Receives the next message. Fails with `WouldBlock` if there is none.
     pub fn receive(socket: RawFd) -> io::Result<Message> {
-        // Most often there is nothing, and this is asked before each end of a process: nobody fills it with zeros for that.
+        // Leave the buffer uninitialized. This runs before every exit is reported, and usually finds no
+        // message.
         let mut buffer = [const { MaybeUninit::<u8>::uninit() }; MAX_MESSAGE];
         let mut control = Control([0; CONTROL]);
         let mut piece = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() };
         let (mut pid, mut uid, mut descriptors) = (0, 0, Vec::new());
-        // SAFETY: all zeros is a valid value; everything it points to lives long enough; descriptors are new and taken once.
+        // SAFETY: a zeroed `msghdr` is valid, and its buffers outlive the call. Each received descriptor is
+        // new and gets exactly one owner.
         let (length, flags) = unsafe {
             let mut head: libc::msghdr = std::mem::zeroed();
             head.msg_iov = &mut piece;
@@ -60,7 +64,7 @@ impl Message {
             }
             (length as usize, head.msg_flags)
         };
-        // SAFETY: the kernel has written so many bytes.
+        // SAFETY: the kernel has initialized `length` bytes.
         let mut text = unsafe { std::slice::from_raw_parts(buffer.as_ptr().cast::<u8>(), length) };
         if flags & libc::MSG_TRUNC != 0 {
             text = &text[..text.iter().rposition(|&byte| byte == b'\n').unwrap_or(0)];

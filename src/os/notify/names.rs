@@ -1,12 +1,13 @@
-//! Where services reach the sd_notify server: no name of a socket is good for all of them.
+//! The addresses of the sd_notify server. There are several, because no single one is reachable by every
+//! service.
 //!
-//! | name | not for |
+//! | Address | Not reachable by |
 //! |---|---|
-//! | `notify` in the run state, which is its owner's alone | another user than woodward's |
-//! | where everybody may enter: beside the run state, as `/run/woodward/ID.notify`, or else, for root, in `/run/woodward` | who has a `/tmp` of his own, if it lies there |
-//! | an abstract one | a network namespace of its own, and programs that do not know of such names |
+//! | `notify` in the run state directory, which is private | Services that run as another user |
+//! | A file in a public directory: next to the run state, such as `/run/woodward/ID.notify`, or else, for root, in `/run/woodward` | Services with a private `/tmp`, if the file is there |
+//! | An abstract socket | Services in their own network namespace, and programs without support for abstract names |
 //!
-//! The first is what services know that an earlier woodward has started.
+//! Services that an earlier version of woodward started use the first address.
 
 use std::fs::{self, DirBuilder, Permissions};
 use std::io;
@@ -23,23 +24,24 @@ use nix::unistd::geteuid;
 use crate::os::Os;
 use crate::plan::WorkerPlan;
 
-/// Root's directory for sockets, open to look into.
+/// The public socket directory for root.
 const SYSTEM: &str = "/run/woodward";
-/// So many abstract names are tried: a container that shares our network may have the same state directory.
+/// The number of abstract names to try. A container that shares the network namespace may have a state
+/// directory with the same ID.
 const ATTEMPTS: u32 = 16;
 
 #[derive(Debug)]
 pub(super) struct Names {
     file: PathBuf,
-    /// A second name of the same socket, where everybody may enter.
+    /// A hard link to the same socket, in a public directory next to the run state.
     beside: Option<PathBuf>,
-    /// Another socket, in root's directory.
+    /// A separate socket in [`SYSTEM_DIR`].
     system: Option<PathBuf>,
     hidden: Option<String>,
 }
 
 impl Names {
-    /// Binds the sockets, or takes over those of a daemon that was killed, with what was sent to them meanwhile.
+    /// Binds the sockets, or takes over those of a daemon that was killed, along with their queued messages.
     pub fn bind(os: &Os, file: &Path) -> io::Result<(Names, Vec<UnixDatagram>)> {
         let socket = match kept(os, "notify").filter(|_| !is_removed(file)) {
             Some(kept) => kept,
@@ -63,8 +65,8 @@ impl Names {
         Ok((names, [Some(socket), system, hidden].into_iter().flatten().collect()))
     }
 
-    /// Puts back what somebody has removed, as far as it can be: services go on with the names that they were started with. Gives
-    /// the sockets that had to be bound anew.
+    /// Restores deleted socket files as far as possible, because services keep using the address that they
+    /// were started with. Returns the sockets that had to be bound again.
     pub fn restore(&self, os: &Os) -> Vec<UnixDatagram> {
         let mut new = Vec::new();
         let beside = self.beside.as_deref();
@@ -83,12 +85,12 @@ impl Names {
         new
     }
 
-    /// The one in the run state.
+    /// Returns the socket file in the run state directory.
     pub fn file(&self) -> &Path {
         &self.file
     }
 
-    /// The value of `NOTIFY_SOCKET` for a service: whoever it becomes, it shall be heard.
+    /// Returns a value of `NOTIFY_SOCKET` that the service can reach, even if it changes its user.
     pub fn of(&self, plan: &WorkerPlan) -> String {
         let own = Some(&self.file).filter(|_| plan.identity.user.is_none());
         let is_seen = |file: &&PathBuf| !plan.sandbox.private_tmp || !is_temporary(file);
@@ -99,20 +101,20 @@ impl Names {
         }
     }
 
-    /// Where everybody may enter, best first.
+    /// Returns the socket files in public directories, the preferred one first.
     fn open(&self) -> impl Iterator<Item = &PathBuf> {
         self.beside.iter().chain(&self.system)
     }
 
     pub fn remove(&self) {
         for file in self.open().chain([&self.file]) {
-            // Somebody may have tidied up.
+            // The file may already have been deleted.
             let _ = fs::remove_file(file);
         }
     }
 }
 
-/// It lies where a service may have a directory of its own.
+/// Returns whether the file is in a directory that a private `/tmp` hides.
 fn is_temporary(file: &Path) -> bool {
     ["/tmp", "/var/tmp"].iter().any(|tmp| file.starts_with(tmp))
 }
@@ -124,7 +126,7 @@ fn remove(file: &Path) -> io::Result<()> {
     }
 }
 
-/// What an earlier daemon let the keeper hold.
+/// Returns a socket that an earlier daemon stored in the keeper.
 fn kept(os: &Os, name: &str) -> Option<UnixDatagram> {
     Some(OwnedFd::try_clone(&*os.kept(name)?).ok()?.into())
 }
@@ -137,20 +139,22 @@ fn is_removed(file: &Path) -> bool {
     fs::symlink_metadata(file).is_err()
 }
 
-/// A socket that every user may write to.
+/// Binds a socket that every user may write to.
 fn bind(os: &Os, name: &str, file: &Path) -> io::Result<UnixDatagram> {
     let socket = UnixDatagram::bind(file)?;
     fs::set_permissions(file, Permissions::from_mode(0o666))?;
     dress(os, name, socket)
 }
 
+/// Enables sender credentials on a socket, and stores it in the keeper for the next daemon.
 fn dress(os: &Os, name: &str, socket: UnixDatagram) -> io::Result<UnixDatagram> {
     setsockopt(&socket, sockopt::PassCred, &true)?;
     os.keep(name, Arc::new(socket.as_fd().try_clone_to_owned()?));
     Ok(socket)
 }
 
-/// The name of a run state in a place that others use too. The next one finds it free when everything of woodward was killed.
+/// Returns an ID for the run state directory, for use in shared namespaces. It is stable, so the next run can
+/// reuse the name after woodward was killed.
 fn id(file: &Path) -> Option<String> {
     let run = fs::metadata(file.parent()?).ok()?;
     Some(format!("{:x}-{:x}", run.dev(), run.ino()))
@@ -165,13 +169,14 @@ fn abstract_socket(file: &Path) -> Option<UnixDatagram> {
     (0..ATTEMPTS).find_map(bind)
 }
 
-/// A socket in root's directory. Names of those that were killed are taken away.
+/// Binds a socket in [`SYSTEM_DIR`] if running as root. Also removes the stale sockets of instances that were
+/// killed.
 fn system(os: &Os, file: &Path) -> Option<UnixDatagram> {
     let dir = Path::new(SYSTEM);
     if !geteuid().is_root() {
         return None;
     }
-    // It is there, or it cannot be made: then it is not open either.
+    // Errors are ignored. If the directory is missing, the next check fails.
     let _ = DirBuilder::new().mode(0o755).create(dir);
     if !is_ours_and_open(dir) {
         return None;
@@ -187,10 +192,11 @@ fn system(os: &Os, file: &Path) -> Option<UnixDatagram> {
     bind(os, "notify system", &name).ok()
 }
 
-/// A second name for the socket of this file, where everybody finds it; `None`: there is no such place that is ours.
+/// Creates a hard link to the socket file in a public directory. Returns `None` if there is no such directory
+/// that this user owns.
 fn link(file: &Path) -> Option<PathBuf> {
     let run = fs::canonicalize(file.parent()?).ok()?;
-    // With `--state DIR` it is DIR/ID/run, and ID is private too.
+    // With `--state DIR`, the run state is in DIR/ID/run, and DIR/ID is private too.
     let private = if run.ends_with("run") { run.parent()? } else { &run };
     let (dir, name) = (private.parent()?, private.file_name()?);
     if !is_ours_and_open(dir) {
@@ -202,13 +208,13 @@ fn link(file: &Path) -> Option<PathBuf> {
     Some(link)
 }
 
-/// Whether everybody may enter it, and nobody else may write there.
+/// Returns whether every user can enter the directory, and only this user can write to it.
 fn is_ours_and_open(dir: &Path) -> bool {
     fs::metadata(dir).is_ok_and(|dir| dir.uid() == geteuid().as_raw() && dir.mode() & 0o022 == 0)
         && dir.ancestors().all(is_open)
 }
 
-/// Whether everybody may enter it.
+/// Returns whether every user has search permission on the directory.
 fn is_open(dir: &Path) -> bool {
     fs::metadata(dir).is_ok_and(|dir| dir.mode() & 0o001 != 0)
 }
