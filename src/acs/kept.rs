@@ -1,43 +1,44 @@
-//! What an imported tree says of itself, read back: which ports its containers have, whether a person changed it, and
-//! what another one would change.
+//! Inspects a tree file from an earlier import: the ports of its containers, whether it has been edited, and
+//! what a new import would change.
 
 use std::collections::BTreeMap;
 
 use toml::{Table, Value};
 
-/// The line by which an imported tree is known; a sum of everything below it follows.
+/// The start of the line that marks a tree as imported. It is followed by a checksum of the text below that
+/// line.
 const MARK: &str = "# imported from an ACS database: ";
 
-/// The line for a tree of which `below` is everything below the line.
+/// Returns the marker line for a tree file that continues with `below`.
 pub(super) fn mark(below: &str) -> String {
     format!("{MARK}{:016x}\n", sum(below))
 }
 
-/// Who wrote a tree file.
+/// The origin of a tree file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hand {
-    /// An import, and nobody after it.
+    /// An import wrote the file, and it has not been edited since.
     Import,
-    /// An import, and then somebody else.
+    /// An import wrote the file, and it was edited afterwards.
     Changed,
-    /// Somebody else.
+    /// The file was not written by an import.
     Foreign,
 }
 
-/// Who wrote this.
+/// Returns the origin of the tree file with this text.
 pub fn hand(text: &str) -> Hand {
     let Some((_, rest)) = text.split_once(MARK) else { return Hand::Foreign };
     let (noted, below) = rest.split_once('\n').unwrap_or((rest, ""));
     if noted == format!("{:016x}", sum(below)) { Hand::Import } else { Hand::Changed }
 }
 
-/// FNV-1a: against accidents, not against anybody.
+/// Returns the FNV-1a hash of `text`. It detects accidental changes, not tampering.
 fn sum(text: &str) -> u64 {
     text.bytes()
         .fold(0xcbf2_9ce4_8422_2325, |sum, byte| (sum ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
 }
 
-/// The port of each container, counted from the first one of containers.
+/// Returns each container's port as an offset from the first container port, by container ID.
 pub(super) fn ports(text: &str) -> BTreeMap<String, u32> {
     let Ok(tree) = text.parse::<Table>() else { return BTreeMap::new() };
     let mut all = BTreeMap::new();
@@ -51,14 +52,14 @@ pub(super) fn ports(text: &str) -> BTreeMap<String, u32> {
     all
 }
 
-/// `…${ports + 4}`.
+/// Parses the offset in an argument that ends in `${ports}` or `${ports + 4}`.
 fn port(word: &str) -> Option<u32> {
     let (_, rest) = word.split_once("${ports")?;
     let sum = rest.strip_suffix('}')?.trim();
     if sum.is_empty() { Some(0) } else { sum.strip_prefix('+')?.trim().parse().ok() }
 }
 
-/// What differs between two trees, a line for each child that came, went or changed.
+/// Compares two tree files and returns one line for each child that was added, removed or changed.
 pub fn changes(old: &str, new: &str) -> Vec<String> {
     let (Ok(old), Ok(new)) = (old.parse::<Table>(), new.parse::<Table>()) else { return Vec::new() };
     let (before, after) = (flat(&old), flat(&new));
@@ -78,7 +79,7 @@ pub fn changes(old: &str, new: &str) -> Vec<String> {
     lines
 }
 
-/// The root is called `tree`, its children by their paths below it.
+/// Returns the keys of the root and of every child, by path. The root is listed as "the tree itself".
 fn flat(tree: &Table) -> BTreeMap<String, Table> {
     let mut all = BTreeMap::from([("the tree itself".to_owned(), own(tree))]);
     children(tree, "", &mut |path, child| {
@@ -87,7 +88,7 @@ fn flat(tree: &Table) -> BTreeMap<String, Table> {
     all
 }
 
-/// A child without its children.
+/// Returns a copy of a child's table without its own children.
 fn own(child: &Table) -> Table {
     child.iter().filter(|(key, _)| *key != "child").map(|(key, value)| (key.clone(), value.clone())).collect()
 }

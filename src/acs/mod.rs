@@ -1,13 +1,14 @@
-//! A deployment of the ALMA Common Software (ACS) as trees: the files of its configuration database in, one tree file
-//! per host out. Pure: no disk, no clock, no environment.
+//! Converts a deployment of the ALMA Common Software (ACS) into trees. The input is the files of its
+//! configuration database, and the output is one tree file per host. This module does no I/O and reads
+//! neither the clock nor the environment.
 //!
 //! ```text
-//! bytes ─ text ─ xml ──┬─ read ────┬─ Deployment ─ place ─ write ─ tree files
-//!      (encoding)      └─ project ─┘  (model)     (hosts, ports)
+//! bytes ─ text ─ xml ──┬─ read ────┬─ Deployment ─ placement ─ write ─ tree files
+//!      (encoding)      └─ project ─┘  (model)    (hosts, ports)
 //! ```
 //!
-//! Everything that is wrong is said with file, line and column, in the form of the diagnostics of trees; with one error
-//! there is no tree at all.
+//! Problems are reported with file, line and column, like the diagnostics of tree files. If there is any
+//! error, no tree is produced.
 
 mod kept;
 pub mod model;
@@ -27,59 +28,62 @@ pub use kept::{Hand, changes, hand};
 
 use model::Deployment;
 
-/// A file as it was found.
+/// An input file and its contents.
 #[derive(Clone, Debug)]
 pub struct File {
-    /// Path below `MACI`, parts split by `/`.
+    /// The path below `MACI`, with `/` as the separator.
     pub path: String,
-    /// As it is shown to people.
+    /// The file name to show in messages.
     pub shown: String,
-    /// Its content.
+    /// The contents of the file.
     pub bytes: Vec<u8>,
 }
 
-/// Everything that an import reads.
+/// The files that an import reads.
 #[derive(Clone, Debug, Default)]
 pub struct Input {
-    /// XML files below `MACI`.
+    /// The XML files below `MACI`.
     pub records: Vec<File>,
-    /// A project of the command centre.
+    /// A project file of the ACS Command Center.
     pub project: Option<File>,
-    /// A definition of services.
+    /// A services definition file for the ACS services daemon.
     pub definition: Option<File>,
 }
 
-/// What is said of an import besides its files.
+/// The options of an import.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// The instance; else that of the project, the definition, or 0.
+    /// The ACS instance number. The default comes from the project, then from the services definition, and is
+    /// otherwise 0.
     pub instance: Option<u8>,
-    /// Host of manager and services; else that of project, definition or the only services daemon.
+    /// The host of the manager and the ACS services. The default comes from the project, then from the
+    /// services definition, and then from the manager's record if that lists exactly one services daemon.
     pub manager_host: Option<String>,
-    /// Hosts of single containers, and of all that nobody else gives one.
+    /// Pairs of a container name and its host. A pair without a name applies to every container that has no
+    /// other host.
     pub hosts: Vec<(Option<String>, String)>,
-    /// Short name of this host.
+    /// The short name of the local host.
     pub here: String,
-    /// Trees that are there already, by host: their containers keep their ports.
+    /// The text of the existing tree files, by host. Their containers keep their ports.
     pub there: BTreeMap<String, String>,
 }
 
-/// What an import makes.
+/// The result of a successful import.
 #[derive(Clone, Debug)]
 pub struct Import {
-    /// Tree files by host.
+    /// The text of the tree files, by host.
     pub trees: BTreeMap<String, String>,
-    /// Warnings.
+    /// The warnings.
     pub said: Vec<Diagnostic>,
-    /// What was read and where it went, for people; several lines.
+    /// A report of several lines for the user: what was read, and where each container was placed.
     pub summary: String,
 }
 
-/// Makes trees. With them come the warnings; without them, all errors and warnings.
+/// Converts a deployment into tree files. On failure, returns all errors and warnings.
 pub fn import(input: &Input, options: &Options) -> Result<Import, Vec<Diagnostic>> {
     let mut report = Report::default();
     let deployment = deployment(&mut report, input);
-    // With errors in the files, what follows from them would only be said twice.
+    // Placing a deployment that has errors would only report their consequences.
     if report.errors() > 0 {
         return Err(report.finish().1);
     }
@@ -92,7 +96,7 @@ pub fn import(input: &Input, options: &Options) -> Result<Import, Vec<Diagnostic
     Ok(Import { trees, said: report.finish().1, summary })
 }
 
-/// Reads a deployment. With it come the warnings; without one, all errors and warnings.
+/// Reads a deployment and returns it with its warnings. On failure, returns all errors and warnings.
 pub fn read(input: &Input) -> Result<(Deployment, Vec<Diagnostic>), Vec<Diagnostic>> {
     let mut report = Report::default();
     let deployment = deployment(&mut report, input);

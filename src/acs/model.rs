@@ -1,40 +1,43 @@
-//! What a deployment says that matters to a tree: one manager, containers, components, channels.
+//! The parts of an ACS deployment that matter to a tree: the manager, containers, components and notification
+//! services.
 
 use std::time::Duration;
 
 use crate::diagnostic::source::Span;
 
-/// A deployment as the files say it.
+/// A deployment as its files describe it.
 #[derive(Clone, Debug, Default)]
 pub struct Deployment {
-    /// How often the manager asks its containers.
+    /// The manager's record.
     pub manager: Manager,
-    /// Containers, by name.
+    /// The containers, in the order of their file paths.
     pub containers: Vec<Container>,
     /// Components, in the order of their files.
     pub components: Vec<Component>,
-    /// Notification services besides those every ACS has, by their names without `EventChannelFactory`.
+    /// The notification services beyond the standard ones of ACS. The names omit the suffix
+    /// `EventChannelFactory`.
     pub channels: Vec<String>,
-    /// What the command centre's project says.
+    /// The Command Center project, if one was given.
     pub project: Option<Project>,
-    /// What a definition for the services daemon says.
+    /// The services definition, if one was given.
     pub definition: Option<Definition>,
-    /// Attributes and elements that were read over because ACS itself goes by them, each with its count.
+    /// The attributes and elements that were skipped because ACS applies them itself, each with its number of
+    /// occurrences.
     pub left_to_acs: std::collections::BTreeMap<String, usize>,
-    /// Files that are no records.
+    /// The files that were skipped because they are not records.
     pub strays: Vec<String>,
-    /// Directories of another kind, each with the number of its files.
+    /// The unrecognized directories below `MACI`, each with its number of files.
     pub unknown: std::collections::BTreeMap<String, usize>,
 }
 
 /// The manager's record.
 #[derive(Clone, Debug)]
 pub struct Manager {
-    /// How often it asks each container; three misses in a row and the container is logged out.
+    /// How often the manager pings each container. After three misses in a row, it logs the container out.
     pub ping: Duration,
-    /// Components it activates as soon as their container is there.
+    /// The components that the manager activates as soon as their container is running.
     pub startup: Vec<String>,
-    /// Hosts with a services daemon.
+    /// The hosts that run a services daemon.
     pub daemons: Vec<String>,
 }
 
@@ -44,7 +47,7 @@ impl Default for Manager {
     }
 }
 
-/// Which program runs a container.
+/// The implementation language of a container, which determines the program that runs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lang {
     /// C++.
@@ -56,15 +59,15 @@ pub enum Lang {
 }
 
 impl Lang {
-    /// As the database writes it.
+    /// The name of each language in the database.
     pub const WORDS: [(&'static str, Lang); 3] = [("cpp", Lang::Cpp), ("java", Lang::Java), ("py", Lang::Py)];
 
-    /// As the database writes it.
+    /// Returns the name of the language in the database, such as `cpp`.
     pub fn word(self) -> &'static str {
         Lang::WORDS.iter().find(|(_, lang)| *lang == self).map_or("", |(word, _)| word)
     }
 
-    /// As people call it.
+    /// Returns the display name of the language, such as `C++`.
     pub fn title(self) -> &'static str {
         match self {
             Lang::Cpp => "C++",
@@ -77,99 +80,101 @@ impl Lang {
 /// A container's record.
 #[derive(Clone, Debug)]
 pub struct Container {
-    /// Full name, parts split by `/`.
+    /// The full name, with `/` as the separator.
     pub name: String,
-    /// Its language. `None`: not said.
+    /// The implementation language, if the record specifies it.
     pub lang: Option<Lang>,
-    /// How often it is asked whether it lives, if not as the manager does with all.
+    /// The ping interval, if the record overrides the manager's.
     pub ping: Option<Duration>,
-    /// It needs the interface repository.
+    /// Whether the container needs the interface repository.
     pub use_ifr: bool,
-    /// Its place by DeployInfo.
+    /// The host that `DeployInfo` specifies.
     pub host: Host,
-    /// The manager has it started when a component is wanted; so it is nobody's child.
+    /// Whether the manager starts the container when one of its components is requested. The tree does not
+    /// start such a container.
     pub on_demand: bool,
-    /// Words added to its command line.
+    /// Extra command-line arguments.
     pub flags: Vec<String>,
-    /// Words like `archiveContainer`.
+    /// Type modifiers, such as `archiveContainer`.
     pub modifiers: Vec<String>,
     pub(crate) place: Span,
 }
 
-/// Where a record says that a container runs.
+/// The host of a container, according to its record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Host {
-    /// Not said.
+    /// The record does not specify a host.
     Unsaid,
-    /// Anywhere.
+    /// The container may run on any host.
     Any,
-    /// The host of this name.
+    /// The container runs on the named host.
     Named(String),
 }
 
 /// A component's record.
 #[derive(Clone, Debug)]
 pub struct Component {
-    /// Full name, parts split by `/`; `*` is one made on request.
+    /// The full name, with `/` as the separator. A name with `*` stands for components that are created on
+    /// request.
     pub name: String,
-    /// Its container. `None`: any.
+    /// The component's container, or `None` if it may run in any container.
     pub container: Option<String>,
-    /// Its language.
+    /// The implementation language, if the record specifies it.
     pub lang: Option<Lang>,
-    /// Loaded as soon as its container is there.
+    /// Whether the component is loaded as soon as its container is running.
     pub autostart: bool,
     pub(crate) place: Span,
 }
 
 impl Component {
-    /// It has no name of its own.
+    /// Returns whether the name contains `*`, so that the record describes no particular component.
     pub fn is_wildcard(&self) -> bool {
         self.name.contains('*')
     }
 }
 
-/// A project of the command centre.
+/// A project of the ACS Command Center.
 #[derive(Clone, Debug, Default)]
 pub struct Project {
-    /// The instance.
+    /// The ACS instance number.
     pub instance: Option<u8>,
-    /// Host of the services, and of containers without their own settings.
+    /// The host of the services, and of the containers that have no dedicated settings.
     pub host: Option<String>,
-    /// Account of the services.
+    /// The user that the services run as.
     pub account: Option<String>,
-    /// Its containers, in its order.
+    /// The containers, in the order of the project file.
     pub containers: Vec<ProjectContainer>,
 }
 
 /// A container of a project.
 #[derive(Clone, Debug)]
 pub struct ProjectContainer {
-    /// Full name.
+    /// The full name.
     pub name: String,
-    /// Its language.
+    /// The implementation language, if the project specifies it.
     pub lang: Option<Lang>,
-    /// Its host, if it has its own settings.
+    /// The host from the container's dedicated settings.
     pub host: Option<String>,
-    /// Its account, if it has its own settings.
+    /// The user from the container's dedicated settings.
     pub account: Option<String>,
-    /// Instance of its own settings.
+    /// The instance number from the container's dedicated settings.
     pub instance: Option<u8>,
-    /// Heap of a Java container, in MB.
+    /// The heap size of a Java container, in MB.
     pub heap: Option<u32>,
-    /// Words like `archiveContainer`.
+    /// Type modifiers, such as `archiveContainer`.
     pub modifiers: Vec<String>,
     pub(crate) place: Span,
 }
 
-/// A definition of services for the services daemon.
+/// A services definition for the ACS services daemon.
 #[derive(Clone, Debug, Default)]
 pub struct Definition {
-    /// The instance.
+    /// The ACS instance number.
     pub instance: Option<u8>,
-    /// Host of the manager.
+    /// The host of the manager.
     pub host: Option<String>,
-    /// The database is a relational one.
+    /// Whether the configuration database is relational.
     pub relational: bool,
-    /// Notification services with a name that not every ACS has.
+    /// The notification services beyond the standard ones of ACS.
     pub channels: Vec<String>,
 }

@@ -1,7 +1,9 @@
-//! Who runs where, with which port: the deployment as one list of containers per host.
+//! Assigns each container to a host and gives it a port.
 //!
-//! A host is that of the command line, of DeployInfo, of the project, or the manager's, in this order. Ports go by the
-//! rule of ACS, even ones from the first of the instance on; who has one in a tree that is there already keeps it.
+//! A container's host comes from the first of these that specifies one: the command line, `DeployInfo`, the
+//! project, the command line's default host, the manager's host. Ports follow the ACS convention: even
+//! numbers, counting up from the first container port of the instance. A container that has a port in an
+//! existing tree keeps it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -12,66 +14,66 @@ use super::model::{Component, Container, Deployment, Host, Lang, ProjectContaine
 use super::{Options, model::Project};
 use crate::diagnostic::{Report, Severity};
 
-/// Places for containers on one host: instance 0, and every other.
+/// The number of container ports per host: for instance 0, and for every other instance.
 const PLACES: [usize; 2] = [500, 25];
-/// More notification services than every ACS has: ports 3x20 to 3x49.
+/// The maximum number of additional notification services. They use ports 3x20 to 3x49.
 const MORE_CHANNELS: usize = 30;
 
-/// What is to be written.
+/// A deployment with all hosts and ports assigned, ready to be written.
 #[derive(Clone, Debug)]
 pub(super) struct Placement {
-    /// The instance.
+    /// The ACS instance number.
     pub instance: u8,
-    /// Host of the manager and of all services, a short name.
+    /// The short name of the host that runs the manager and all ACS services.
     pub manager: String,
-    /// Account of the project.
+    /// The user that the project specifies.
     pub account: Option<String>,
-    /// The database is a relational one.
+    /// Whether the configuration database is relational.
     pub relational: bool,
-    /// How often the manager asks its containers.
+    /// How often the manager pings its containers.
     pub ping: Duration,
-    /// More notification services.
+    /// The additional notification services.
     pub channels: Vec<String>,
-    /// Containers by host; the manager's is always there.
+    /// The containers, by host. The manager's host always has an entry.
     pub hosts: BTreeMap<String, Vec<Placed>>,
 }
 
-/// A container with everything decided.
+/// A container with its host, port and command decided.
 #[derive(Clone, Debug)]
 pub(super) struct Placed {
-    /// Its name in the database.
+    /// The container's name in the database.
     pub name: String,
-    /// Its name in the tree.
+    /// The container's ID in the tree.
     pub id: String,
-    /// Its language.
+    /// The implementation language.
     pub lang: Lang,
-    /// Its port is the first one of containers and this.
+    /// The port, as an offset from the first container port.
     pub port: u32,
-    /// Some component has to be there always.
+    /// Whether one of its components must always run.
     pub permanent: bool,
-    /// The manager has it started, so the tree does not.
+    /// Whether the manager starts the container on demand, so that the tree must not.
     pub on_demand: bool,
-    /// How often it is asked, if not as all others.
+    /// The ping interval, if it differs from the manager's.
     pub ping: Option<Duration>,
-    /// It needs the interface repository.
+    /// Whether the container needs the interface repository.
     pub needs_ifr: bool,
-    /// Another program than the usual one.
+    /// The program to run instead of the default for the language.
     pub program: Option<String>,
-    /// More words of the command line.
+    /// Extra command-line arguments.
     pub flags: Vec<String>,
-    /// Heap of its Java machine, in MB.
+    /// The heap size of the JVM, in MB.
     pub heap: Option<u32>,
-    /// Its account, if it has its own.
+    /// The container's own user, if it has one.
     pub account: Option<String>,
-    /// Its components that are there from the beginning.
+    /// The components that are activated when the container starts.
     pub starts: Vec<String>,
-    /// All its components.
+    /// The total number of components in the container.
     pub components: usize,
-    /// Why it is on this host, if that is a guess.
+    /// The reason for the choice of host, if it was a guess.
     pub guess: Option<&'static str>,
 }
 
-/// Decides everything. What cannot be decided is an error in the report.
+/// Assigns hosts and ports. Anything that cannot be assigned is reported as an error.
 pub(super) fn place(report: &mut Report, deployment: &Deployment, options: &Options) -> Placement {
     let instance = options.instance.or(deployment.instance()).unwrap_or(0);
     let manager = manager(report, deployment, options);
@@ -105,7 +107,7 @@ pub(super) fn place(report: &mut Report, deployment: &Deployment, options: &Opti
     }
 }
 
-/// Notification services with names that a tree can have, and ports for all of them.
+/// Checks that the notification services have valid, unique names, and that there are enough ports for them.
 fn channels(report: &mut Report, deployment: &Deployment) {
     let all = &deployment.channels;
     if all.len() > MORE_CHANNELS {
@@ -126,7 +128,7 @@ fn channels(report: &mut Report, deployment: &Deployment) {
     }
 }
 
-/// Containers as the project has them, then the others by name.
+/// Returns the containers in the order of the project, followed by the remaining ones sorted by name.
 fn ordered(deployment: &Deployment) -> Vec<&Container> {
     let listed = deployment.project.iter().flat_map(|project| &project.containers);
     let order: BTreeMap<&str, usize> =
@@ -155,13 +157,14 @@ fn manager(report: &mut Report, deployment: &Deployment, options: &Options) -> S
         }
         None => {
             let message = format!("the manager's host is not specified: assuming {}", options.here);
-            report.placeless(Severity::Warning, message).hint("--manager-host HOST");
+            report.placeless(Severity::Warning, message).hint("specify it with --manager-host HOST");
             options.here.clone()
         }
     }
 }
 
-/// The host of a container, and why, if that is a guess. `None`: no host can be called so.
+/// Returns the host of a container, with the reason if it is a guess. Returns `None` if the host name is
+/// invalid.
 fn host(
     report: &mut Report,
     deployment: &Deployment,
@@ -191,7 +194,7 @@ fn host(
     let host = if is_local(&host) { manager.to_owned() } else { short(&host, &options.here) };
     if let Some(why) = guess.filter(|_| container.host == Host::Unsaid) {
         let message = format!("{} is placed on {host}: {why}", container.name);
-        report.warning(container.place, message).hint(format!("--host {}=HOST", container.name));
+        report.warning(container.place, message).hint(format!("choose a host with --host {}=HOST", container.name));
     }
     Some((host, guess))
 }
@@ -200,7 +203,8 @@ fn is_local(host: &str) -> bool {
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
-/// A host without its domain; an address as it is.
+/// Returns a host name without its domain. A loopback name becomes `here`, and any other IP address is
+/// unchanged.
 fn short(host: &str, here: &str) -> String {
     match host {
         _ if is_local(host) => here.to_owned(),
@@ -209,13 +213,14 @@ fn short(host: &str, here: &str) -> String {
     }
 }
 
-/// Nothing that would leave the directory of the trees, or break a line of one.
+/// Returns whether `host` is a valid host name. A valid name cannot escape the output directory or break a
+/// line of a tree file.
 fn is_name(host: &str) -> bool {
     let fits = |c: char| c.is_ascii_alphanumeric() || "-_.:".contains(c);
     host.starts_with(|c: char| c.is_ascii_alphanumeric()) && host.chars().all(fits)
 }
 
-/// Which components each container has.
+/// An index of the components by container.
 struct Work<'a> {
     of: BTreeMap<&'a str, Vec<&'a Component>>,
     startup: BTreeSet<&'a str>,
@@ -269,8 +274,8 @@ fn placed(
     let modifiers = container.modifiers.iter().chain(of_project.iter().flat_map(|own| &own.modifiers));
     let modifiers: Vec<&str> = modifiers.map(String::as_str).collect();
     if !modifiers.is_empty() {
-        let message = format!("{name}: the effect of {} on its command is unknown", modifiers.join(", "));
-        report.warning(container.place, message).hint("set its `command` in a layer");
+        let message = format!("{name}: cannot translate the type modifiers ({}) into command-line arguments", modifiers.join(", "));
+        report.warning(container.place, message).hint("if they matter, override the container's `command` in acs.d/*.toml");
     }
     let (program, flags) = flags(report, container);
     let starts = work.starts(name);
@@ -293,16 +298,19 @@ fn placed(
     })
 }
 
-/// What an id may hold; `/` becomes `:`, as in file names of ACS.
+/// Returns whether `c` is allowed in a child ID.
 fn is_of_id(c: char) -> bool {
     c.is_ascii_alphanumeric() || "_.:@-".contains(c)
 }
 
+/// Returns the substitute for a character that is not allowed in an ID. `/` becomes `:`, as in ACS file
+/// names.
 fn other(c: char) -> char {
     if c == '/' { ':' } else { '_' }
 }
 
-/// The language of a container: its own, the project's, or that of its components.
+/// Returns the language of a container: from its record, else from the project, else from its components if
+/// they all agree.
 fn lang(
     report: &mut Report,
     container: &Container,
@@ -325,13 +333,14 @@ fn lang(
             report.warning(container.place, format!("{message}: assuming {}, {why}", lang.word()));
         }
         None => {
-            report.error(container.place, message).hint("ImplLang=\"cpp\"").allowed("cpp, java, py");
+            report.error(container.place, message).hint("add an attribute such as ImplLang=\"cpp\"").allowed("cpp, java, py");
         }
     }
     guess.map(|(lang, _)| lang)
 }
 
-/// Flags of the start script: `-e` names another program, all else is handed on as it is.
+/// Splits the flags of the start script into the program that `-e` names and the other flags, which are
+/// passed on unchanged.
 fn flags(report: &mut Report, container: &Container) -> (Option<String>, Vec<String>) {
     let mut program = None;
     let mut rest = Vec::new();
@@ -347,13 +356,13 @@ fn flags(report: &mut Report, container: &Container) -> (Option<String>, Vec<Str
     }
     if !rest.is_empty() {
         let message =
-            format!("{}: the Flags {} are appended to its command unchanged", container.name, rest.join(" "));
-        report.warning(container.place, message).hint("check that its program accepts them");
+            format!("{}: the value of the Flags attribute ({}) is appended to its command unchanged", container.name, rest.join(" "));
+        report.warning(container.place, message).hint("check that the container's program accepts these arguments");
     }
     (program, rest)
 }
 
-/// No two containers of a host have one id.
+/// Reports containers on one host that would get the same ID.
 fn unique(report: &mut Report, deployment: &Deployment, host: &str, all: &[Placed]) {
     let mut first: BTreeMap<&str, &str> = BTreeMap::new();
     for placed in all {
@@ -369,7 +378,7 @@ fn unique(report: &mut Report, deployment: &Deployment, host: &str, all: &[Place
     }
 }
 
-/// Gives out ports: those of the tree that is there first.
+/// Assigns ports to the containers of one host. Containers in the `existing_tree` keep their ports.
 fn ports(
     report: &mut Report,
     deployment: &Deployment,
@@ -411,7 +420,7 @@ fn ports(
     }
 }
 
-/// Names that lead nowhere.
+/// Warns about references to containers and components that have no record.
 fn warn_unknown(report: &mut Report, deployment: &Deployment) {
     let known: BTreeSet<&str> =
         deployment.containers.iter().map(|container| container.name.as_str()).collect();
@@ -433,7 +442,7 @@ fn warn_unknown(report: &mut Report, deployment: &Deployment) {
     }
     for own in deployment.project.iter().flat_map(|project| &project.containers) {
         if !known.contains(own.name.as_str()) {
-            let message = format!("the project has {}, which has no record in the database", own.name);
+            let message = format!("the project lists the container {}, which has no record in the database", own.name);
             report.warning(own.place, message).maybe_hint(near(&own.name, &known));
         }
     }
@@ -448,7 +457,7 @@ impl Deployment {
         self.containers.iter().find(|container| container.name == name)
     }
 
-    /// What project and definition say.
+    /// Returns the instance number from the project, or else from the services definition.
     fn instance(&self) -> Option<u8> {
         let project = self.project.as_ref().and_then(|project| project.instance);
         project.or(self.definition.as_ref().and_then(|definition| definition.instance))

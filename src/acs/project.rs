@@ -1,5 +1,5 @@
-//! Two more files that know about hosts: a saved project of the command centre, and a definition of services as the
-//! services daemon takes it. A project may hold passwords; they are not even looked at.
+//! Reads two optional files that specify hosts: a saved Command Center project, and a services definition for
+//! the services daemon. A project may contain passwords, which are never read.
 
 use super::File;
 use super::model::{Definition, Lang, Project, ProjectContainer};
@@ -36,11 +36,11 @@ const SERVICES: [&str; 9] = [
 const SERVICE_ATTRIBUTES: [&str; 9] =
     ["host", "name", "domain", "cdb_xml_dir", "config_name", "load", "wait_load", "recovery", "parallel"];
 
-/// Reads a project.
+/// Reads a Command Center project.
 pub(super) fn project(report: &mut Report, file: &File) -> Option<Project> {
     read::whole(report, file, |report, root| {
         if root.name() != "AcsCommandCenterProject" {
-            let message = format!("{} where AcsCommandCenterProject is expected", root.name());
+            let message = format!("the root element is {}, but it must be AcsCommandCenterProject", root.name());
             report.error(root.span(), message);
             return None;
         }
@@ -61,7 +61,7 @@ pub(super) fn project(report: &mut Report, file: &File) -> Option<Project> {
     .flatten()
 }
 
-/// Text of a child element, if there is any.
+/// Returns the text of a child element, or `None` if the element is missing or empty.
 fn text(of: Element<'_, '_>, name: &str) -> Option<String> {
     of.child(name).map(|child| child.text().to_owned()).filter(|text| !text.is_empty())
 }
@@ -83,7 +83,7 @@ fn numbered(report: &mut Report, attribute: Attribute<'_>, name: &str) -> Option
 
 fn container(report: &mut Report, element: Element<'_, '_>) -> Option<ProjectContainer> {
     let Some(name) = text(element, "name") else {
-        report.error(element.span(), "a container without a name");
+        report.error(element.span(), "this container has no name");
         return None;
     };
     let own = text(element, "useDedicatedSettings").is_some_and(|text| text == "true" || text == "1");
@@ -123,11 +123,11 @@ fn heap(report: &mut Report, element: Element<'_, '_>) -> Option<u32> {
     heap
 }
 
-/// Reads a definition of services.
+/// Reads a services definition.
 pub(super) fn definition(report: &mut Report, file: &File) -> Option<Definition> {
     read::whole(report, file, |report, root| {
         if root.name() != "acs_services_definition" {
-            let message = format!("{} where acs_services_definition is expected", root.name());
+            let message = format!("the root element is {}, but it must be acs_services_definition", root.name());
             report.error(root.span(), message);
             return None;
         }
@@ -146,7 +146,7 @@ pub(super) fn definition(report: &mut Report, file: &File) -> Option<Definition>
                 && host.value != main
             {
                 let message =
-                    format!("{} is not on the manager's host: the tree puts it on {main}", service.name());
+                    format!("{} is defined on another host, but the tree runs it on the manager's host, {main}", service.name());
                 report.warning(host.span, message);
             }
             if service.name() == "notification_service"

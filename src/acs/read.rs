@@ -1,5 +1,6 @@
-//! The database: `MACI/{Managers,Containers,Components,Channels}`. A record `A/B` stands in `A/B/B.xml`; an XML file
-//! with another name than its directory is a copy that somebody left there.
+//! Reads the configuration database: `MACI/{Managers,Containers,Components,Channels}`. The record `A/B` is
+//! stored in `A/B/B.xml`. An XML file that is not named after its directory is treated as a stray copy and
+//! skipped.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use super::{File, Input};
 use crate::diagnostic::Report;
 use crate::diagnostic::source::Span;
 
-/// What ACS reads for itself and no tree needs to know.
+/// Container attributes that ACS applies itself and that do not affect the tree.
 const CONTAINER_OWN: [&str; 5] = ["Timeout", "ManagerRetry", "ServerThreads", "Recovery", "DALtype"];
 const CONTAINER: [&str; 8] =
     ["ImplLang", "PingInterval", "UseIFR", "Timeout", "ManagerRetry", "ServerThreads", "Recovery", "DALtype"];
@@ -22,10 +23,10 @@ const MANAGER_OWN: [&str; 4] =
     ["Timeout", "ClientPingInterval", "AdministratorPingInterval", "ServerThreads"];
 const MANAGER: [&str; 5] =
     ["ContainerPingInterval", "Timeout", "ClientPingInterval", "AdministratorPingInterval", "ServerThreads"];
-/// Notification services of every ACS, as channels name them.
+/// The notification services that every ACS has, as channel records name them.
 pub(super) const CHANNELS: [&str; 4] = ["Notify", "LoggingNotify", "ArchiveNotify", "AlarmNotify"];
 
-/// Reads all records.
+/// Reads all records into `deployment`.
 pub(super) fn database(report: &mut Report, input: &Input, deployment: &mut Deployment) {
     let mut records: Vec<&File> = input.records.iter().collect();
     records.sort_by(|a, b| a.path.cmp(&b.path));
@@ -67,7 +68,8 @@ pub(super) fn database(report: &mut Report, input: &Input, deployment: &mut Depl
     twice(report, deployment);
 }
 
-/// The name of the record in a file, from its path below the kind: the directories, if the file is called as the last.
+/// Returns the name of the record in a file, given its path below `Containers` or a similar directory.
+/// Returns `None` unless the file is named after its directory.
 fn record(path: &[&str]) -> Option<String> {
     let (file, directories) = path.split_last()?;
     let stem = file.strip_suffix(".xml")?;
@@ -82,7 +84,8 @@ fn each(report: &mut Report, file: &File, read: impl FnOnce(&mut Report, Element
     }
 }
 
-/// As [`each`], for files that are no records.
+/// Parses an XML file and returns the result of calling `read` on its root element, or `None` if it cannot be
+/// parsed.
 pub(super) fn whole<T>(
     report: &mut Report,
     file: &File,
@@ -93,12 +96,12 @@ pub(super) fn whole<T>(
     out
 }
 
-/// The outermost element is called as the kind of record demands.
+/// Returns whether the root element has one of the expected names, and reports an error if it does not.
 fn is_called(report: &mut Report, root: Element<'_, '_>, names: &[&str]) -> bool {
     let fits = names.contains(&root.name());
     if !fits {
-        let message = format!("{} where {} is expected", root.name(), names.join(" or "));
-        report.error(root.span(), message).hint("check whether this is another kind of record");
+        let message = format!("the root element is {}, but it must be {}", root.name(), names.join(" or "));
+        report.error(root.span(), message).hint("check that the file is in the right directory for its kind of record");
     }
     fits
 }
@@ -116,20 +119,20 @@ fn manager(report: &mut Report, root: Element<'_, '_>, deployment: &mut Deployme
     deployment.manager = manager;
 }
 
-/// How often a container is asked. ACS ignores less than a second.
+/// Reads a ping interval. ACS ignores intervals below one second, so they produce a warning and `None`.
 fn ping(report: &mut Report, of: Element<'_, '_>, name: &str) -> Option<Duration> {
     let time = of.seconds(report, name)?;
     if let Some(attribute) = of.get(name).filter(|_| time < Duration::from_secs(1)) {
         report.warning(
             attribute.span,
-            format!("{name} of {} s: ACS ignores values below 1 s", attribute.value),
+            format!("{name} is {} s, but ACS ignores values below 1 s", attribute.value),
         );
         return None;
     }
     Some(time)
 }
 
-/// A list of strings: child elements of any name, the value in the attribute `string`.
+/// Reads a list of strings. Each child element, whatever its name, has one value in its `string` attribute.
 fn list(of: Option<Element<'_, '_>>) -> Vec<String> {
     let items = of.into_iter().flat_map(|of| of.children());
     items.filter_map(|item| item.get("string")).map(|attribute| attribute.value.to_owned()).collect()
@@ -143,7 +146,7 @@ fn count(counts: &mut BTreeMap<String, usize>, of: Element<'_, '_>, attributes: 
     }
 }
 
-/// `ImplLang`.
+/// Reads an attribute that names a language, such as `ImplLang`.
 fn lang(report: &mut Report, of: Element<'_, '_>, name: &str) -> Option<Lang> {
     let attribute = of.get(name)?;
     let lang = word(attribute.value);
@@ -155,7 +158,7 @@ fn lang(report: &mut Report, of: Element<'_, '_>, name: &str) -> Option<Lang> {
     lang
 }
 
-/// A language by its word.
+/// Returns the language that the database calls `text`.
 pub(super) fn word(text: &str) -> Option<Lang> {
     Lang::WORDS.iter().find(|(word, _)| *word == text).map(|(_, lang)| *lang)
 }
@@ -195,7 +198,7 @@ fn container(report: &mut Report, root: Element<'_, '_>, name: String, deploymen
     deployment.containers.push(container);
 }
 
-/// `Components.xml`: full names, one element for each.
+/// Reads `Components.xml`, which has one element per component, each with its full name.
 fn components(report: &mut Report, root: Element<'_, '_>, deployment: &mut Deployment) {
     if !is_called(report, root, &["Components"]) {
         return;
@@ -204,15 +207,16 @@ fn components(report: &mut Report, root: Element<'_, '_>, deployment: &mut Deplo
         match element.get("Name") {
             Some(name) => component(report, element, name.value.to_owned(), deployment),
             None => {
-                report.error(element.span(), "a component without a Name");
+                report.error(element.span(), "this component has no Name attribute");
             }
         }
     }
 }
 
-/// A file of its own: its directories are the name, and elements in it are named below it.
+/// Reads a component file in a subdirectory. The directory path is the component's name, and nested elements
+/// are named relative to it.
 fn below(report: &mut Report, root: Element<'_, '_>, name: String, deployment: &mut Deployment) {
-    // Directories of a hierarchy may hold a file that only groups what is below.
+    // A directory in a hierarchy may have a file that only groups the components below it.
     if root.name() == "Components" {
         for element in root.children() {
             if let Some(own) = element.get("Name") {
@@ -234,7 +238,7 @@ fn component(report: &mut Report, element: Element<'_, '_>, name: String, deploy
         .map(|child| (child, format!("{name}/{}", child.get("Name").map_or("", |attribute| attribute.value))))
         .collect();
     let container = element.get("Container").map(|attribute| attribute.value.to_owned());
-    // An element that only groups has no container and no type.
+    // An element that only groups other components has neither a container nor a type.
     if container.is_some() || element.get("Type").is_some() || nested.is_empty() {
         deployment.components.push(Component {
             container: container.filter(|container| container != "*"),
@@ -249,7 +253,7 @@ fn component(report: &mut Report, element: Element<'_, '_>, name: String, deploy
     }
 }
 
-/// Which notification service carries which channel.
+/// Reads the mapping of channels to notification services, and collects the additional services.
 fn channels(report: &mut Report, root: Element<'_, '_>, deployment: &mut Deployment) {
     if !is_called(report, root, &["Channels"]) {
         return;
@@ -263,8 +267,8 @@ fn channels(report: &mut Report, root: Element<'_, '_>, deployment: &mut Deploym
     }
 }
 
-/// Adds a notification service that not every ACS has; `Telemetry`, `TelemetryNotify` and
-/// `TelemetryNotifyEventChannelFactory` are one.
+/// Adds a notification service unless it is a standard one or already listed. `Telemetry`, `TelemetryNotify`
+/// and `TelemetryNotifyEventChannelFactory` name the same service.
 pub(super) fn add_channel(channels: &mut Vec<String>, attribute: &str) {
     let mut name = attribute.strip_suffix("EventChannelFactory").unwrap_or(attribute).to_owned();
     if !name.ends_with("Notify") {
@@ -275,7 +279,7 @@ pub(super) fn add_channel(channels: &mut Vec<String>, attribute: &str) {
     }
 }
 
-/// Names that are given twice.
+/// Reports components that are defined more than once.
 fn twice(report: &mut Report, deployment: &Deployment) {
     let mut first: BTreeMap<&str, Span> = BTreeMap::new();
     for component in deployment.components.iter().filter(|component| !component.is_wildcard()) {

@@ -1,16 +1,16 @@
-//! What an import read, where it went, and what it left alone.
+//! Formats the summary of an import: what was read, where it was placed, and what was skipped.
 
 use std::fmt::Write;
 
 use super::model::Deployment;
 use super::place::Placement;
 
-/// Components beyond so many are counted and not named.
+/// The maximum number of autostart components that are listed by name. The rest are only counted.
 const MAX_SHOWN: usize = 30;
-/// Longest line.
+/// The width at which lists are wrapped.
 const WIDTH: usize = 100;
 
-/// The report, without the warnings.
+/// Returns the summary. It does not include the warnings.
 pub(super) fn text(deployment: &Deployment, placement: &Placement) -> String {
     let mut text = String::new();
     let wildcards = deployment.components.iter().filter(|component| component.is_wildcard()).count();
@@ -23,17 +23,17 @@ pub(super) fn text(deployment: &Deployment, placement: &Placement) -> String {
         .collect();
     let _ = writeln!(
         text,
-        "read: {}, {}, {}",
+        "found {}, {} and {}",
         several(deployment.containers.len(), "container"),
         several(named, "component"),
-        several(wildcards, "wildcard")
+        several(wildcards, "wildcard component")
     );
     let more = format!("and {} more", autostart.len().saturating_sub(MAX_SHOWN));
     let shown = autostart.iter().take(MAX_SHOWN).copied();
     let rest = (autostart.len() > MAX_SHOWN).then_some(&*more);
-    list(&mut text, "autostart: ", &shown.chain(rest).collect::<Vec<_>>());
+    list(&mut text, "components with Autostart: ", &shown.chain(rest).collect::<Vec<_>>());
     let startup: Vec<&str> = deployment.manager.startup.iter().map(String::as_str).collect();
-    list(&mut text, "started by the manager: ", &startup);
+    list(&mut text, "components that the manager starts: ", &startup);
     let channels: Vec<String> =
         placement.channels.iter().map(|name| format!("{name}EventChannelFactory")).collect();
     list(
@@ -47,17 +47,17 @@ pub(super) fn text(deployment: &Deployment, placement: &Placement) -> String {
         let demand = containers.iter().filter(|container| container.on_demand).count();
         let services = if *host == placement.manager { "all services, " } else { "" };
         let demand =
-            if demand > 0 { format!(", {demand} of them on demand (not planned)") } else { String::new() };
+            if demand > 0 { format!(", {demand} of them started on demand (disabled in the tree)") } else { String::new() };
         let _ = writeln!(text, "{host}: {services}{}{demand}", several(containers.len(), "container"));
     }
     let own: Vec<String> = deployment.left_to_acs.iter().map(|(what, n)| format!("{what} ({n})")).collect();
-    list(&mut text, "left to ACS: ", &own.iter().map(String::as_str).collect::<Vec<_>>());
+    list(&mut text, "not imported, because ACS applies them itself: ", &own.iter().map(String::as_str).collect::<Vec<_>>());
     let unknown: Vec<String> =
         deployment.unknown.iter().map(|(what, n)| format!("MACI/{what} ({n})")).collect();
-    list(&mut text, "unknown, not read: ", &unknown.iter().map(String::as_str).collect::<Vec<_>>());
+    list(&mut text, "skipped unknown directories: ", &unknown.iter().map(String::as_str).collect::<Vec<_>>());
     list(
         &mut text,
-        "no record, not read: ",
+        "skipped files that are not records: ",
         &deployment.strays.iter().map(String::as_str).collect::<Vec<_>>(),
     );
     text
@@ -67,7 +67,7 @@ fn several(n: usize, what: &str) -> String {
     format!("{n} {what}{}", if n == 1 { "" } else { "s" })
 }
 
-/// A title and a list, broken at the width.
+/// Appends a title and a comma-separated list, wrapped at [`WIDTH`]. An empty list appends nothing.
 fn list(text: &mut String, title: &str, items: &[&str]) {
     if items.is_empty() {
         return;

@@ -1,4 +1,4 @@
-//! Shapes of databases that sites have.
+//! Tests of the import with the database layouts that real sites use.
 
 use super::model::{Host, Lang};
 use super::*;
@@ -78,7 +78,7 @@ fn options(instance: u8) -> Options {
     }
 }
 
-/// What is wrong, a line each.
+/// Runs an import that must fail, and returns its messages, one per line.
 fn refused(input: &Input, options: &Options) -> String {
     match import(input, options) {
         Ok(_) => panic!("it was taken"),

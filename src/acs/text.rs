@@ -1,37 +1,38 @@
-//! Bytes of an XML file into text. A byte order mark goes first, then the encoding of the XML declaration, then UTF-8.
+//! Decodes an XML file into text. A byte order mark takes precedence, then the encoding in the XML
+//! declaration. The default is UTF-8.
 //!
-//! Databases in use declare ISO-8859-1 or UTF-8, in any case. The single-byte relatives of Latin-1 are a few lines, so
-//! no crate is needed for them; anything else is refused with the line where it is declared.
+//! Real databases declare ISO-8859-1 or UTF-8, in upper or lower case. The single-byte variants of Latin-1
+//! take only a few lines, so they need no crate. Any other encoding is an error at its declaration.
 
-/// What the text cannot be made of.
+/// The reason why a file cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Undecodable {
-    /// The file with its wrong bytes replaced, so that the place can be shown.
+    /// The file's text with the invalid bytes replaced, so that the error can quote the line.
     pub text: String,
-    /// First byte of the wrong part, in `text`.
+    /// The byte offset of the problem in `text`.
     pub at: usize,
-    /// What is wrong.
+    /// The error message.
     pub message: String,
-    /// A remedy.
+    /// How to fix the problem.
     pub hint: &'static str,
 }
 
-/// Encodings by their names, in lower case.
+/// The accepted names of each encoding, in lower case.
 const LATIN_1: &[&str] = &["iso-8859-1", "iso8859-1", "iso_8859-1", "latin1", "latin-1", "l1"];
 const LATIN_9: &[&str] = &["iso-8859-15", "iso8859-15", "iso_8859-15", "latin9", "latin-9"];
 const WINDOWS: &[&str] = &["windows-1252", "cp1252"];
 const UTF_8: &[&str] = &["utf-8", "utf8", "us-ascii", "ascii"];
 
-/// What ISO-8859-15 has in place of Latin-1's characters.
+/// The characters in which ISO-8859-15 differs from Latin-1.
 const LATIN_9_OWN: [(u8, char); 8] =
     [(0xa4, '€'), (0xa6, 'Š'), (0xa8, 'š'), (0xb4, 'Ž'), (0xb8, 'ž'), (0xbc, 'Œ'), (0xbd, 'œ'), (0xbe, 'Ÿ')];
-/// What Windows-1252 has from 0x80 to 0x9f; five places are empty.
+/// The characters of Windows-1252 from 0x80 to 0x9f. The five unassigned bytes map to control characters.
 const WINDOWS_OWN: [char; 32] = [
     '€', '\u{81}', '‚', 'ƒ', '„', '…', '†', '‡', 'ˆ', '‰', 'Š', '‹', 'Œ', '\u{8d}', 'Ž', '\u{8f}', '\u{90}',
     '‘', '’', '“', '”', '•', '–', '—', '˜', '™', 'š', '›', 'œ', '\u{9d}', 'ž', 'Ÿ',
 ];
 
-/// The text of an XML file.
+/// Decodes the contents of an XML file.
 pub(super) fn decode(bytes: &[u8]) -> Result<String, Undecodable> {
     match bytes {
         [0xef, 0xbb, 0xbf, rest @ ..] => utf_8(rest),
@@ -63,12 +64,12 @@ fn declared(bytes: &[u8]) -> Result<String, Undecodable> {
             text: String::from_utf8_lossy(bytes).into_owned(),
             at,
             message: format!("the encoding {name} is not supported"),
-            hint: "UTF-8, ISO-8859-1, ISO-8859-15 or Windows-1252",
+            hint: "convert the file to UTF-8, ISO-8859-1, ISO-8859-15 or Windows-1252",
         })
     }
 }
 
-/// The encoding that the XML declaration names, and where.
+/// Returns the byte offset and the name of the encoding in the XML declaration.
 fn declaration(bytes: &[u8]) -> Option<(usize, &str)> {
     let end = bytes.windows(2).take(256).position(|two| two == b"?>")?;
     let text = std::str::from_utf8(&bytes[..end]).ok()?;

@@ -1,7 +1,8 @@
-//! Tree files as a person would write them.
+//! Writes tree files that are formatted and commented for people to read.
 //!
-//! Services of ACS do not depend on the database, so their text is that of the tree in `supervisors/acs-real.toml`,
-//! which people read, check and run: what an import adds are the instance, more notification services, and containers.
+//! The ACS services do not depend on the database, so their text is copied from `supervisors/acs-real.toml`,
+//! a tree that people read, check and run. An import adds the instance number, the additional notification
+//! services and the containers.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -11,19 +12,19 @@ use super::model::Lang;
 use super::place::{Placed, Placement};
 use crate::diagnostic::durations::show;
 
-/// The tree that all text is taken from.
+/// The tree file from which the fixed text is copied.
 const REAL: &str = include_str!("../../supervisors/acs-real.toml");
-/// Where containers begin in it.
+/// The comment that starts the containers section of the template.
 const CONTAINERS: &str = "# Containers log out at the manager";
-/// Variables of it that hosts without services need.
+/// The template's variables that are also needed on hosts that run only containers.
 const WITHOUT_SERVICES: [&str; 11] =
     ["instance", "account", "m", "addr", "acsdata", "tmp", "run", "base", "ports", "manager", "start"];
-/// Children of it that have an account of restarts of their own.
+/// The number of the template's children that have their own restart limit.
 const PARKING: usize = 2;
-/// First port of more notification services, counted from that of the manager.
+/// The first port of the additional notification services, as an offset from the manager's port.
 const MORE_CHANNELS: usize = 20;
 
-/// The tree file of one host.
+/// Returns the tree file for one host.
 pub(super) fn tree(placement: &Placement, host: &str) -> String {
     let containers = placement.hosts.get(host).map(Vec::as_slice).unwrap_or_default();
     let main = host == placement.manager;
@@ -52,20 +53,22 @@ fn title(placement: &Placement, host: &str, main: bool, containers: &[Placed]) -
     )
 }
 
-/// A block of the tree: from the line that is `from` up to the next line that begins with `to`.
+/// Returns the part of the template from the line that starts with `from` up to the next line that starts
+/// with `to`.
 fn block(from: &str, to: &str) -> &'static str {
     let start = REAL.find(&format!("\n{from}")).map_or(0, |at| at + 1);
     let end = REAL[start + from.len()..].find(&format!("\n{to}"));
     &REAL[start..end.map_or(REAL.len(), |end| start + from.len() + end + 1)]
 }
 
-/// The root's keys, variables, environment and defaults.
+/// Returns the root's keys, variables, environment and defaults.
 fn root(placement: &Placement, host: &str, main: bool, containers: &[Placed]) -> String {
     let mut text = String::new();
     let keys = block("id ", "[vars]");
     if main {
         let groups = containers.iter().map(|container| container.needs_ifr).collect::<BTreeSet<bool>>().len();
-        // So many as there are children besides containers: each may crash once.
+        // The restart limit lets each child of the root crash once, except the children that have their own
+        // limit.
         let children = REAL.matches("\n[[child]]").count() - 1 + placement.channels.len() + groups;
         for line in keys.lines() {
             let line = if line.starts_with("intensity") {
@@ -102,7 +105,7 @@ fn root(placement: &Placement, host: &str, main: bool, containers: &[Placed]) ->
     text
 }
 
-/// One line of `[vars]` with what is known about it.
+/// Returns a line of `[vars]`, with this deployment's value filled in where there is one.
 fn variable(placement: &Placement, host: &str, main: bool, name: &str, line: &str) -> String {
     match name {
         "instance" => instead(line, "0", &placement.instance.to_string()),
@@ -116,14 +119,15 @@ fn variable(placement: &Placement, host: &str, main: bool, name: &str, line: &st
     }
 }
 
-/// A line with something else in its value; the comment behind stays where it is, as far as there is room.
+/// Replaces `old` with `new` in the value of a line. A trailing comment keeps its column if there is room.
 fn instead(line: &str, old: &str, new: &str) -> String {
     let Some((code, comment)) = line.split_once(" # ") else { return line.replacen(old, new, 1) };
     let code_new = code.trim_end().replacen(old, new, 1);
     format!("{code_new:width$} # {comment}", width = code.len())
 }
 
-/// The services: those of every ACS, and more notification services behind theirs.
+/// Returns the standard ACS services, with the additional notification services inserted after the standard
+/// ones.
 fn services(placement: &Placement) -> String {
     let start = REAL.find("\n[[child]]").map_or(0, |at| at + 1);
     let end = REAL.find(CONTAINERS).unwrap_or(REAL.len());
@@ -151,7 +155,7 @@ fn services(placement: &Placement) -> String {
     text
 }
 
-/// A child of the tree's root, with the empty line behind it.
+/// Returns the template's text for one child of the root, including the blank line after it.
 fn child_text(id: &str) -> &'static str {
     let line = format!("= \"{id}\"");
     let at = REAL.find(&line).unwrap_or_default();
@@ -160,12 +164,12 @@ fn child_text(id: &str) -> &'static str {
     &REAL[start..end]
 }
 
-/// `TelemetryNotify` → `notify-telemetry`.
+/// Returns the child ID of a notification service: `TelemetryNotify` becomes `notify-telemetry`.
 fn channel_id(name: &str) -> String {
     format!("notify-{}", name.strip_suffix("Notify").unwrap_or(name).to_ascii_lowercase())
 }
 
-/// Groups of containers. Who needs the interface repository waits for it; nobody else does.
+/// Returns the supervisors of the containers. Only containers that need the interface repository wait for it.
 fn groups(placement: &Placement, containers: &[Placed], main: bool) -> String {
     let mut text = String::new();
     if containers.is_empty() {
@@ -224,12 +228,12 @@ fn group(placement: &Placement, id: &str, after: &[String], containers: &[&Place
     text
 }
 
-/// A string of TOML.
+/// Returns `text` as a TOML string literal.
 fn quoted(text: &str) -> String {
     toml::Value::String(text.to_owned()).to_string()
 }
 
-/// One container.
+/// Returns the `[[child.child]]` table of one container.
 fn stanza(placement: &Placement, container: &Placed) -> String {
     let port = match container.port {
         0 => "${ports}".to_owned(),
@@ -255,7 +259,7 @@ fn stanza(placement: &Placement, container: &Placed) -> String {
         lines.push(("user", quoted(account), "remoteAccount of the project"));
     }
     if container.lang == Lang::Java {
-        lines.push(("success_exit_status", "[143]".to_owned(), "Java at SIGTERM"));
+        lines.push(("success_exit_status", "[143]".to_owned(), "the JVM exits with 143 on SIGTERM"));
     }
     if container.on_demand {
         let why = "StartOnDemand: the manager starts it when a component is requested";
@@ -277,11 +281,11 @@ fn stanza(placement: &Placement, container: &Placed) -> String {
     text
 }
 
-/// `C++, 2 components, MOUNT1 from the beginning`.
+/// Returns a container's description, such as `C++, 2 components, MOUNT1 started at startup`.
 fn about(container: &Placed) -> String {
     let mut parts = vec![container.lang.title().to_owned()];
     if container.name != container.id {
-        parts.insert(0, format!("{} of the database", container.name));
+        parts.insert(0, format!("named {} in the database", container.name));
     }
     match container.components {
         0 => {}
@@ -293,7 +297,7 @@ fn about(container: &Placed) -> String {
         few @ ([_] | [_, _] | [_, _, _]) => parts.push(format!("{} started at startup", few.join(" and "))),
         many => parts.push(format!("{} of them started at startup", many.len())),
     }
-    // Names of a database may hold anything, and a `${` in a tree would be a variable.
+    // Names in a database may contain anything, and `${` would start a variable in a tree file.
     parts.join(", ").replace("${", "$${")
 }
 

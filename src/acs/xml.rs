@@ -1,7 +1,9 @@
-//! XML with places: one file, its elements by local name, and typed attributes that say what is wrong with them.
+//! Parses XML and keeps source positions. Elements are looked up by local name, and the typed attribute
+//! readers report invalid values.
 //!
-//! `roxmltree` keeps the byte range of every element and attribute, which the event parsers do not, and depends on
-//! nothing but `memchr`. Prefixes differ from site to site, so names are compared without their namespaces.
+//! `roxmltree` is used because it keeps the byte range of every element and attribute, which event parsers do
+//! not, and depends only on `memchr`. Prefixes differ from site to site, so names are compared without their
+//! namespaces.
 
 use std::time::Duration;
 
@@ -12,7 +14,8 @@ use crate::diagnostic::Report;
 use crate::diagnostic::source::{FileId, Source, Span};
 use crate::input::limits::{EXPANDED_SIZE, Exceeded, NESTING, XML_NODES};
 
-/// Takes a file in. `None`: its bytes are no text; that is in the report.
+/// Decodes a file and adds it to the report's sources. If it cannot be decoded, reports the error and returns
+/// `None`.
 pub(super) fn open(report: &mut Report, name: &str, bytes: &[u8]) -> Option<FileId> {
     let source =
         |text: String| Source { name: name.to_owned(), dir: std::path::PathBuf::new(), text, scope: 0 };
@@ -27,7 +30,7 @@ pub(super) fn open(report: &mut Report, name: &str, bytes: &[u8]) -> Option<File
     }
 }
 
-/// Parses `text`, which is that of `file`. `None`: it is damaged; that is in the report.
+/// Parses `text`, the contents of `file`. If it is malformed, reports the error and returns `None`.
 pub(super) fn parse<'a>(report: &mut Report, file: FileId, text: &'a str) -> Option<Document<'a>> {
     if let Err(exceeded) = check_size(text) {
         report.error(span(file, 0, 1), exceeded);
@@ -100,7 +103,7 @@ fn damaged(report: &mut Report, file: FileId, text: &str, error: &Error) {
         }
         Error::UnexpectedCloseTag(open, close, _) => {
             let at = offset(text, error.pos());
-            report.error(span(file, at, at + close.len()), format!("</{close}> where <{open}> is open"));
+            report.error(span(file, at, at + close.len()), format!("found </{close}>, but the open element is <{open}>"));
         }
         _ => {
             let at = offset(text, error.pos());
@@ -110,7 +113,7 @@ fn damaged(report: &mut Report, file: FileId, text: &str, error: &Error) {
     }
 }
 
-/// The byte of a place that counts lines and characters from 1.
+/// Converts a one-based line and column into a byte offset.
 fn offset(text: &str, place: roxmltree::TextPos) -> usize {
     let line: usize = text.split_inclusive('\n').take(place.row as usize - 1).map(str::len).sum();
     let rest = &text[line.min(text.len())..];
@@ -122,34 +125,34 @@ fn span(file: FileId, start: usize, end: usize) -> Span {
     Span { file, start: cut(start), end: cut(end) }
 }
 
-/// An element of a file.
+/// An XML element and the file that it is in.
 #[derive(Clone, Copy)]
 pub(super) struct Element<'a, 'i> {
     node: Node<'a, 'i>,
     file: FileId,
 }
 
-/// An attribute's value and place.
+/// The value of an attribute and its position.
 #[derive(Clone, Copy)]
 pub(super) struct Attribute<'a> {
-    /// As written, entities replaced.
+    /// The value, with entities expanded.
     pub value: &'a str,
-    /// Where it stands in the file.
+    /// The attribute's position in the file.
     pub span: Span,
 }
 
 impl<'a, 'i> Element<'a, 'i> {
-    /// The outermost element.
+    /// Returns the root element of a document.
     pub fn root(document: &'a Document<'i>, file: FileId) -> Element<'a, 'i> {
         Element { node: document.root_element(), file }
     }
 
-    /// Its name without a prefix.
+    /// Returns the element's name without its namespace prefix.
     pub fn name(&self) -> &'a str {
         self.node.tag_name().name()
     }
 
-    /// Its opening bracket and name.
+    /// Returns the span of the opening `<` and the element's name.
     pub fn span(&self) -> Span {
         let start = self.node.range().start;
         let source = &self.node.document().input_text()[start + 1..];
@@ -157,30 +160,31 @@ impl<'a, 'i> Element<'a, 'i> {
         span(self.file, start, start + 1 + end)
     }
 
-    /// Its child elements.
+    /// Returns the child elements.
     pub fn children(&self) -> impl Iterator<Item = Element<'a, 'i>> + use<'a, 'i> {
         let file = self.file;
         self.node.children().filter(Node::is_element).map(move |node| Element { node, file })
     }
 
-    /// The first child of a name.
+    /// Returns the first child element with this name.
     pub fn child(&self, name: &str) -> Option<Element<'a, 'i>> {
         self.children().find(|child| child.name() == name)
     }
 
-    /// The text in it, without the blanks around.
+    /// Returns the element's text without surrounding whitespace.
     pub fn text(&self) -> &'a str {
         self.node.text().unwrap_or_default().trim()
     }
 
-    /// An attribute that is written and not empty.
+    /// Returns the trimmed value of an attribute, or `None` if it is missing or empty.
     pub fn get(&self, name: &str) -> Option<Attribute<'a>> {
         let (_, attribute) = self.attributes().find(|(known, _)| *known == name)?;
         Some(Attribute { value: attribute.value.trim(), span: attribute.span })
             .filter(|attribute| !attribute.value.is_empty())
     }
 
-    /// Attributes by name. Those of other vocabularies (`xsi:schemaLocation`, `xml:base`) say nothing about ACS.
+    /// Returns the attributes with their names. Attributes in a namespace, such as `xsi:schemaLocation` and
+    /// `xml:base`, are skipped because they do not concern ACS.
     pub fn attributes(&self) -> impl Iterator<Item = (&'a str, Attribute<'a>)> + use<'a, 'i> {
         let file = self.file;
         self.node.attributes().filter(|a| a.namespace().is_none()).map(move |a| {
@@ -189,7 +193,7 @@ impl<'a, 'i> Element<'a, 'i> {
         })
     }
 
-    /// Warns of attributes and child elements that nobody knows.
+    /// Warns about attributes and child elements that are not in the given lists.
     pub fn warn_unknown(&self, report: &mut Report, attributes: &[&str], children: &[&str]) {
         self.strange_attributes(report, attributes);
         for child in self.children().filter(|child| !children.contains(&child.name())) {
@@ -198,7 +202,7 @@ impl<'a, 'i> Element<'a, 'i> {
         }
     }
 
-    /// Warns of attributes that nobody knows.
+    /// Warns about attributes that are not in the given list.
     pub fn strange_attributes(&self, report: &mut Report, attributes: &[&str]) {
         for (name, attribute) in self.attributes().filter(|(name, _)| !attributes.contains(name)) {
             let what = format!("the attribute {name} of {} is unknown and is ignored", self.name());
@@ -206,7 +210,7 @@ impl<'a, 'i> Element<'a, 'i> {
         }
     }
 
-    /// `true`, `false`, `1` or `0`.
+    /// Reads a boolean attribute: `true`, `false`, `1` or `0`.
     pub fn boolean(&self, report: &mut Report, name: &str) -> Option<bool> {
         let attribute = self.get(name)?;
         match attribute.value {
@@ -220,7 +224,7 @@ impl<'a, 'i> Element<'a, 'i> {
         }
     }
 
-    /// Seconds, with or without a fraction.
+    /// Reads an attribute that is a number of seconds, with an optional fraction.
     pub fn seconds(&self, report: &mut Report, name: &str) -> Option<Duration> {
         let attribute = self.get(name)?;
         let seconds = attribute.value.parse::<f64>().ok().filter(|seconds| seconds.is_finite());
@@ -237,7 +241,7 @@ impl<'a, 'i> Element<'a, 'i> {
     }
 }
 
-/// `did you mean X?`
+/// Returns a hint that suggests the closest known name, if one is close enough.
 fn near(name: &str, known: &[&str]) -> Option<String> {
     crate::diagnostic::nearest(name, known.iter().copied()).map(|known| format!("did you mean {known}?"))
 }

@@ -1,22 +1,23 @@
-//! How a length of time is told; the last three are for the pages of the command line. Whatever is printed here, [`super::quantities::duration`] reads back.
+//! Formats durations. [`super::quantities::duration`] can parse every result. The last three formats are for
+//! command-line output.
 //!
-//! | | for | 750 ms | 8.25 s | 90 s | 3 d 4 h 5 min |
+//! | function | use | 750 ms | 8.25 s | 90 s | 3 d 4 h 5 min |
 //! |---|---|---|---|---|---|
-//! | [`show`] | what was set, as files write it | `750ms` | `8s250ms` | `1m30s` | `3d4h5m` |
-//! | [`span`] | what was set, in a sentence | `750ms` | `8.25s` | `1m 30s` | `3d 4h` |
-//! | [`about`] | what was measured | `750ms` | `8.2s` | `1m 30s` | `3d 4h` |
-//! | [`tenths`] | what matters by the tenth while it is short | `0.7s` | `8.2s` | `1m` | `3d 4h` |
-//! | [`lasted`] | what goes on, in a narrow column | `0s` | `8s` | `1m` | `3d 4h` |
-//! | [`remaining`] | what is still to come: begun minutes in full | `750ms` | `8.2s` | `2m` | `3d 4h` |
+//! | [`show`] | a configured value, as written in files | `750ms` | `8s250ms` | `1m30s` | `3d4h5m` |
+//! | [`span`] | a configured value in a sentence | `750ms` | `8.25s` | `1m 30s` | `3d 4h` |
+//! | [`about`] | a measured value | `750ms` | `8.2s` | `1m 30s` | `3d 4h` |
+//! | [`tenths`] | a value whose tenths matter while it is short | `0.7s` | `8.2s` | `1m` | `3d 4h` |
+//! | [`compact`] | an uptime or age in a narrow column | `0s` | `8s` | `1m` | `3d 4h` |
+//! | [`remaining`] | a countdown, with minutes rounded up | `750ms` | `8.2s` | `2m` | `3d 4h` |
 
 use std::time::Duration;
 
-/// The units that a sentence knows, in seconds.
+/// The units from days to seconds, each with its length in seconds.
 const UNITS: [(u64, &str); 4] = [(86_400, "d"), (3600, "h"), (60, "m"), (1, "s")];
-/// Below a second, in nanoseconds.
+/// The units below a second, each with its length in nanoseconds.
 const FRACTIONS: [(u32, &str); 3] = [(1_000_000, "ms"), (1000, "us"), (1, "ns")];
 
-/// To the nanosecond: `1m30s`.
+/// Formats a duration exactly, down to nanoseconds: `1m30s`.
 pub fn show(time: Duration) -> String {
     let (mut text, mut seconds, mut nanos) = (String::new(), time.as_secs(), time.subsec_nanos());
     for (unit, name) in UNITS {
@@ -34,7 +35,7 @@ pub fn show(time: Duration) -> String {
     if text.is_empty() { "0s".to_owned() } else { text }
 }
 
-/// In its two largest units: `100ms`, `1.5s`, `41s`, `1m`, `3d 4h`.
+/// Formats a duration in its two largest units: `100ms`, `1.5s`, `41s`, `1m`, `3d 4h`.
 pub fn span(time: Duration) -> String {
     match time.as_millis() {
         0 => "0s".to_owned(),
@@ -47,7 +48,7 @@ pub fn span(time: Duration) -> String {
     }
 }
 
-/// As [`span`], to a tenth of a second at most.
+/// Like [`span`], but a duration of a second or more has at most one decimal.
 pub fn about(time: Duration) -> String {
     match time.as_millis() {
         0..1000 => span(time),
@@ -56,13 +57,13 @@ pub fn about(time: Duration) -> String {
     }
 }
 
-/// Milliseconds as seconds, with a tenth below ten of them.
+/// Formats milliseconds with one decimal below ten seconds, and like [`compact`] from there on.
 #[cfg(feature = "full")]
 pub fn tenths(ms: u64) -> String {
     if ms < 10_000 { format!("{}.{}s", ms / 1000, ms % 1000 / 100) } else { lasted(ms) }
 }
 
-/// Milliseconds: `41s`, `12m`, `5h 12m`, `3d 4h`, `120d`.
+/// Formats milliseconds compactly, rounding down: `41s`, `12m`, `5h 12m`, `3d 4h`, `120d`.
 #[cfg(feature = "full")]
 pub fn lasted(ms: u64) -> String {
     match ms / 1000 {
@@ -72,7 +73,7 @@ pub fn lasted(ms: u64) -> String {
     }
 }
 
-/// Milliseconds that are still to come.
+/// Formats the milliseconds left until a deadline. From one minute on, it rounds up to whole minutes.
 #[cfg(feature = "full")]
 pub fn remaining(ms: u64) -> String {
     match ms {
@@ -82,7 +83,8 @@ pub fn remaining(ms: u64) -> String {
     }
 }
 
-/// None of them smaller than `smallest`.
+/// Formats `seconds` in its two largest units. The second unit is omitted if it is shorter than `smallest`
+/// seconds.
 fn two_largest(seconds: u64, smallest: u64) -> String {
     let first = UNITS.iter().position(|(unit, _)| seconds >= *unit).unwrap_or(UNITS.len() - 1);
     let (unit, name) = UNITS[first];

@@ -1,16 +1,16 @@
-//! Texts of files as people save them: with a byte order mark, in UTF-16, or with bytes that are not UTF-8.
+//! Decodes text files that have a byte order mark, are in UTF-16, or contain bytes that are not valid UTF-8.
 //!
-//! A byte that is no part of UTF-8 becomes a character of its own, in a private plane of Unicode that nobody writes in, and a
-//! byte again where a process is given it: a password in Latin-1 arrives as it was.
+//! Each invalid byte is represented by a character in a private-use plane of Unicode, and is converted back
+//! when the text is passed to a process. For example, a password in Latin-1 reaches the service unchanged.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
-/// The character that stands for the byte 0; those for 0x80 to 0xff are used.
+/// The code point that would represent byte 0. Only the code points for bytes 0x80 to 0xff are used.
 const FIRST: u32 = 0x0010_fe00;
 
-/// The text of a file, without its byte order mark; or why it cannot be read.
+/// Decodes the contents of a file and removes its byte order mark. The error is a message for the user.
 pub fn decode(bytes: &[u8]) -> Result<String, &'static str> {
     match bytes {
         [0xef, 0xbb, 0xbf, text @ ..] => Ok(from_bytes(text)),
@@ -29,7 +29,7 @@ fn utf16(bytes: &[u8], number: fn([u8; 2]) -> u16) -> Result<String, &'static st
     text.ok_or("the file starts as UTF-16 but continues in another encoding: save it as UTF-8")
 }
 
-/// A text that [`to_bytes`] turns into these bytes.
+/// Converts bytes to a string without loss. [`to_bytes`] reverses the conversion.
 pub fn from_bytes(bytes: &[u8]) -> String {
     let mut out = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
@@ -44,12 +44,12 @@ pub fn from_bytes(bytes: &[u8]) -> String {
     out
 }
 
-/// What a process is given for a text.
+/// Converts a string back to its original bytes, to be passed to a process.
 pub fn to_bytes(text: &str) -> Vec<u8> {
     into_bytes(text.to_owned())
 }
 
-/// The same without another copy.
+/// Like [`to_bytes`], but avoids a copy where possible.
 pub fn into_bytes(text: String) -> Vec<u8> {
     if !has_raw_bytes(&text) {
         return text.into_bytes();
@@ -64,22 +64,22 @@ pub fn into_bytes(text: String) -> Vec<u8> {
     out
 }
 
-/// The path that a text names.
+/// Converts a string to a path, restoring any bytes that are not UTF-8.
 pub fn to_path(text: &str) -> PathBuf {
     PathBuf::from(OsString::from_vec(to_bytes(text)))
 }
 
-/// The text that names this path.
+/// Converts a path to a string without loss.
 pub fn from_path(path: &Path) -> String {
     from_bytes(path.as_os_str().as_encoded_bytes())
 }
 
-/// Whether there is something in a text that is not UTF-8.
+/// Returns whether `text` represents any bytes that are not UTF-8.
 pub fn has_raw_bytes(text: &str) -> bool {
     !text.is_ascii() && text.contains(|c| raw_byte(c).is_some())
 }
 
-/// The byte that a character stands for.
+/// Returns the byte that `c` represents, or `None` if it is an ordinary character.
 pub fn raw_byte(c: char) -> Option<u8> {
     (c as u32).checked_sub(FIRST).and_then(|byte| u8::try_from(byte).ok()).filter(|byte| *byte >= 0x80)
 }

@@ -1,4 +1,5 @@
-//! What is wrong with a tree file: place, text, underlining, remedy. And the list in which all of it is collected.
+//! Errors and warnings about input files. A [`Diagnostic`] has a position, a message, an underlined excerpt
+//! and a hint. A [`Report`] collects the diagnostics of one reading.
 
 pub mod durations;
 pub mod encoding;
@@ -17,7 +18,7 @@ use source::{Sources, Span};
 
 use crate::input::limits::{self, Exceeded};
 
-/// A line that is longer than this is not quoted: every error in it would hold a copy.
+/// The longest line that is quoted in a diagnostic. Every error on a line holds its own copy of that line.
 const MAX_EXCERPT: usize = 64 << 10;
 
 /// Returns the message of a TOML syntax error, with the parser's recursion limit named like woodward's own limits.
@@ -28,32 +29,32 @@ pub(crate) fn toml_message(error: &toml::de::Error) -> String {
     }
 }
 
-/// How bad it is.
+/// How serious a diagnostic is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Severity {
     /// The tree cannot be run.
     Error,
-    /// It can, but probably does not do what is wanted.
+    /// The tree can run, but probably does not do what its author intends.
     Warning,
-    /// It can, but not on this host (a program, user or directory is missing): a warning in `check`, an error in
-    /// `run`.
+    /// The tree is valid but cannot run on this host, because a program, user or directory is missing. This
+    /// is a warning in `check` and an error in `run`.
     Host,
 }
 
-/// One thing that is wrong. Its [`fmt::Display`] is what people see, without a newline at the end.
+/// An error or a warning. Its [`fmt::Display`] form is the text that users see, without a final newline.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Diagnostic {
-    /// How bad.
+    /// How serious the problem is.
     pub severity: Severity,
-    /// What, in one line.
+    /// A one-line description of the problem.
     pub message: String,
-    /// Where; `None`: about no place in a file.
+    /// The position of the problem, or `None` if it does not concern a position in a file.
     pub place: Option<Place>,
-    /// The line of text, and how many characters of it are underlined.
+    /// The source line, and the number of its characters to underline.
     pub excerpt: Option<(String, u32)>,
-    /// A remedy, said beside the underlining.
+    /// How to fix the problem. It is printed next to the underline.
     pub hint: Option<String>,
-    /// What may stand there.
+    /// The values that are allowed at this position.
     pub allowed: Option<String>,
 }
 
@@ -62,31 +63,33 @@ impl Diagnostic {
         Diagnostic { severity, message, place: None, excerpt: None, hint: None, allowed: None }
     }
 
-    /// Adds a remedy.
+    /// Sets the hint.
     pub fn hint(&mut self, hint: impl Into<String>) -> &mut Diagnostic {
         self.hint = Some(hint.into());
         self
     }
 
-    /// Adds a remedy if there is one.
+    /// Sets the hint if `hint` is `Some`, and otherwise keeps the current one.
     pub fn maybe_hint(&mut self, hint: Option<String>) -> &mut Diagnostic {
         self.hint = hint.or(self.hint.take());
         self
     }
 
-    /// Adds what may stand there.
+    /// Sets the list of allowed values.
     pub fn allowed(&mut self, allowed: impl Into<String>) -> &mut Diagnostic {
         self.allowed = Some(allowed.into());
         self
     }
 
-    /// Names the child it is about in front: the same about another item of an `each` is not said again.
+    /// Prefixes the message with a child's path. Duplicates are detected before the path is added, so a
+    /// problem is reported for only one item of an `each`.
     pub fn about(&mut self, path: &str) -> &mut Diagnostic {
         self.message = format!("{path} {}", self.message);
         self
     }
 
-    /// Names the child it is about.
+    /// Appends "in PATH" to the message, to name the child that it concerns.
+    /// Does nothing if `path` is empty.
     pub fn within(&mut self, path: &str) -> &mut Diagnostic {
         if !path.is_empty() {
             self.message = format!("{} in {path}", self.message);
@@ -141,7 +144,8 @@ impl fmt::Display for Diagnostic {
     }
 }
 
-/// A long line is shown from a little before the place; tabs become blanks, so that the carets stay below it.
+/// Returns the part of `line` to display, and the new offset of `column` in it. A long line is shown from
+/// shortly before the column. Tabs become spaces so that the carets line up.
 fn window(line: &str, column: usize) -> (String, usize) {
     const MAX_WIDTH: usize = 160;
     let clean = |c: char| match c {
@@ -160,43 +164,45 @@ fn window(line: &str, column: usize) -> (String, usize) {
     )
 }
 
-/// Everything found so far. The same thing at the same place is kept once.
+/// The diagnostics collected so far. The same message at the same position is kept only once.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    /// The files the places are in.
+    /// The files that the positions refer to.
     pub sources: Sources,
-    /// Somebody checks the tree.
+    /// Whether the tree is being checked rather than run. See [`Report::error_if_strict`].
     pub strict: bool,
     found: Vec<(Option<Span>, Diagnostic)>,
     seen: HashSet<(Option<Span>, String)>,
+    /// The latest dropped diagnostic, kept only so that the caller has something to add a hint to.
     again: Option<Diagnostic>,
     errors: usize,
     stopped: bool,
 }
 
 impl Report {
-    /// An error at a place.
+    /// Reports an error at `span`.
     pub fn error(&mut self, span: Span, message: impl Into<String>) -> &mut Diagnostic {
         self.add(Severity::Error, Some(span), message.into())
     }
 
-    /// Something that cannot work: an error for whoever checks a tree, a warning where services may run by it.
+    /// Reports a configuration that cannot work. It is an error when a tree is checked, but only a warning
+    /// when services may be running from that tree.
     pub fn useless(&mut self, span: Span, message: impl Into<String>) -> &mut Diagnostic {
         let severity = if self.strict { Severity::Error } else { Severity::Warning };
         self.add(severity, Some(span), message.into())
     }
 
-    /// A warning at a place.
+    /// Reports a warning at `span`.
     pub fn warning(&mut self, span: Span, message: impl Into<String>) -> &mut Diagnostic {
         self.add(Severity::Warning, Some(span), message.into())
     }
 
-    /// Something this host cannot do.
+    /// Reports a problem that exists only on this host. See [`Severity::Host`].
     pub fn host(&mut self, span: Span, message: impl Into<String>) -> &mut Diagnostic {
         self.add(Severity::Host, Some(span), message.into())
     }
 
-    /// An error about no place in a file.
+    /// Reports a diagnostic that has no position in a file.
     pub fn placeless(&mut self, severity: Severity, message: impl Into<String>) -> &mut Diagnostic {
         self.add(severity, None, message.into())
     }
@@ -213,12 +219,12 @@ impl Report {
         self.stopped
     }
 
-    /// Errors so far.
+    /// Returns the number of errors so far.
     pub fn errors(&self) -> usize {
         self.errors
     }
 
-    /// All of it, file by file, in the order of the text.
+    /// Returns the source files and all diagnostics, sorted by file and position.
     pub fn finish(mut self) -> (Sources, Vec<Diagnostic>) {
         self.found.sort_by_key(|(span, _)| *span);
         (self.sources, self.found.into_iter().map(|(_, d)| d).collect())

@@ -1,15 +1,19 @@
-//! Moments as people write them and as woodward prints them: for `--since`, `--until` and whatever asks for a time.
+//! Parses timestamps for `--since`, `--until` and similar options. It accepts common spellings and every form
+//! that woodward prints.
 
 use super::quantities::{self, Misread};
 
-/// What is read, for hints.
+/// Examples of the accepted forms, for use in hints.
 pub const SUCH_AS: &str = "10m (ago), 03:12, 03:12:40, yesterday, 2026-11-21, \"2026-11-21 03:12:40\"";
 
 const DAY: i64 = 86_400_000;
 
-/// A moment in milliseconds since 1970, UTC, seen from `now`. `zone`: seconds that local time is east of Greenwich at a
-/// moment, which differs between summer and winter. A span of time is so long ago, a time of day the last one that is past,
-/// a day its beginning.
+/// Parses a timestamp and returns it in milliseconds since the Unix epoch. `zone` returns the local offset
+/// from UTC in seconds at a given time, which changes with daylight saving time.
+///
+/// * A duration means that long before `now`.
+/// * A time of day means its most recent occurrence.
+/// * A date means the start of that day.
 pub fn moment(text: &str, now: u64, zone: impl Fn(u64) -> i32) -> Result<u64, Misread> {
     let wrong = || Misread::new(format!("\"{text}\" is not a time"));
     let here = zone(now);
@@ -47,7 +51,7 @@ pub fn moment(text: &str, now: u64, zone: impl Fn(u64) -> i32) -> Result<u64, Mi
     }
 }
 
-/// The beginning of a day that has a name.
+/// Returns the start of `today` or `yesterday`, in milliseconds of local time.
 fn named_day(name: &str, now: i64) -> Option<i64> {
     let today = now - now.rem_euclid(DAY);
     match name {
@@ -57,13 +61,13 @@ fn named_day(name: &str, now: i64) -> Option<i64> {
     }
 }
 
-/// `2026-11-21`.
+/// Parses a date such as `2026-11-21` into milliseconds since the Unix epoch.
 fn day(text: &str) -> Option<i64> {
     let at = humantime::parse_rfc3339(&format!("{text}T00:00:00Z")).ok()?;
     i64::try_from(at.duration_since(std::time::UNIX_EPOCH).ok()?.as_millis()).ok()
 }
 
-/// `3:12`, `03:12:40`, `03:12:40.118`, in milliseconds.
+/// Parses `3:12`, `03:12:40` or `03:12:40.118` into milliseconds since midnight.
 fn time_of_day(text: &str) -> Option<i64> {
     let (text, fraction) = text.split_once('.').unwrap_or((text, "0"));
     let digits = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
@@ -80,7 +84,8 @@ fn time_of_day(text: &str) -> Option<i64> {
     Some(((hours * 60 + minutes) * 60 + seconds) * 1000 + thousandths)
 }
 
-/// Takes `Z`, `UTC` or `+01:00` off the end of a time of day; without one it is in the zone of whoever asks.
+/// Splits `Z`, `UTC` or an offset such as `+01:00` off the end of a time of day. The offset is in seconds, or
+/// `None` for local time.
 fn zone_of(clock: &str) -> Option<(&str, Option<i32>)> {
     if let Some(clock) = clock.strip_suffix("utc").or_else(|| clock.strip_suffix('z')) {
         return Some((clock.trim_end(), Some(0)));

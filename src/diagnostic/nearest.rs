@@ -1,8 +1,9 @@
-//! What was probably meant: the nearest of some words.
+//! Suggests corrections for misspelled words.
 
-/// The nearest of `words`, if it is near enough to be meant: a third of its letters wrong at most.
+/// Returns the word that is closest to `written`, provided that at most a third of the letters differ. One
+/// wrong letter is always accepted.
 pub fn nearest<'w>(written: &str, words: impl Iterator<Item = &'w str>) -> Option<&'w str> {
-    // Nothing that is meant is longer, and the time grows with both lengths.
+    // No valid word is longer than this, and the cost of the comparison grows with both lengths.
     let begins: String = written.chars().take(64).collect();
     let near = |word: &&str| {
         let wrong = strsim::osa_distance(&begins, word);

@@ -1,5 +1,6 @@
-//! Durations, sizes, shares, exit statuses, limits: the one reader of each, for keys, settings and flags, and how they are
-//! written. Whatever woodward prints is read back; an ordinary spelling is taken where it has one meaning.
+//! Parses and formats durations, sizes, percentages, exit statuses and resource limits. Tree files, settings
+//! and flags all use these parsers. They accept everything that woodward prints, and any common spelling that
+//! is unambiguous.
 
 use std::fmt;
 use std::time::Duration;
@@ -8,34 +9,34 @@ use woodward_engine::spec::Status;
 
 pub use super::signals::{SIGRTMIN, signal, signal_name, signal_names};
 
-/// What cannot be read: the text behind `KEY: `, and what was probably meant.
+/// The error for a value that cannot be parsed, with an optional suggestion.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Misread {
-    /// What is wrong.
+    /// The description of the problem. Callers print it after `KEY: `.
     pub message: String,
-    /// What to write instead.
+    /// The value that the user probably meant.
     pub instead: Option<String>,
-    /// That belongs under another key.
+    /// The key that the suggestion belongs under, if it is a different key.
     pub under: Option<&'static str>,
 }
 
 impl Misread {
-    /// Without a remedy.
+    /// Returns an error without a suggestion.
     pub fn new(message: String) -> Misread {
         Misread { message, instead: None, under: None }
     }
 
-    /// With what to write instead, if there is something.
+    /// Sets the suggested value.
     pub fn instead(self, instead: Option<impl Into<String>>) -> Misread {
         Misread { instead: instead.map(Into::into), ..self }
     }
 
-    /// What to write instead belongs under this key.
+    /// Records that the suggested value belongs under `key`. Does nothing if there is no suggestion.
     pub fn under(self, key: &'static str) -> Misread {
         Misread { under: self.instead.as_ref().map(|_| key), ..self }
     }
 
-    /// The remedy as it stands in a tree file: `write "10s"`.
+    /// Returns the suggestion as a hint for a tree file, such as `write "10s"`.
     pub fn remedy(&self) -> Option<String> {
         let instead = self.instead.as_ref()?;
         Some(match self.under {
@@ -60,7 +61,7 @@ impl From<Misread> for String {
     }
 }
 
-/// Units of time in nanoseconds. `M` is a month for systemd, too.
+/// The names of the time units, each with its length in nanoseconds. As in systemd, `M` means month.
 const TIMES: &[(&[&str], u128)] = &[
     (&["ns", "nsec", "nanos", "nanosecond", "nanoseconds"], 1),
     (&["us", "\u{b5}s", "\u{3bc}s", "usec", "micros", "microsecond", "microseconds"], 1_000),
@@ -77,7 +78,7 @@ const TIMES: &[(&[&str], u128)] = &[
 const MILLISECOND: u128 = 1_000_000;
 const DAY: u128 = 86_400_000 * MILLISECOND;
 
-/// `"250ms"`, `"10s"`, `"1m30s"`, `"1m 30s"`, `"1.5h"`, `"5min"`, `"2 days"`.
+/// Parses a duration such as `"250ms"`, `"10s"`, `"1m30s"`, `"1m 30s"`, `"1.5h"`, `"5min"` or `"2 days"`.
 pub fn duration(text: &str) -> Result<Duration, Misread> {
     let wrong = || Misread::new(format!("\"{text}\" is not a duration"));
     let mut rest = text.trim();
@@ -117,10 +118,10 @@ pub fn duration(text: &str) -> Result<Duration, Misread> {
     Ok(Duration::new(u64::try_from(seconds).unwrap_or(u64::MAX), below))
 }
 
-/// Numbers are counted in these.
+/// The scale of the fixed-point numbers that [`parse_decimal`] returns.
 const POINT: u128 = 1_000_000_000;
 
-/// A number with or without a fraction, in billionths, and what stands behind it.
+/// Parses a leading number with an optional fraction. Returns it in billionths, with the rest of the text.
 fn number(text: &str) -> Option<(u128, &str)> {
     let digits = |text: &str| text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (whole, rest) = text.split_at(digits(text));
@@ -136,13 +137,14 @@ fn number(text: &str) -> Option<(u128, &str)> {
     Some((whole + billionths.parse::<u128>().ok()?, rest.trim_start()))
 }
 
-/// `1,5` with a point, if that can be read.
+/// Returns `text` with a decimal point instead of a decimal comma, if `read` accepts the result.
 fn with_a_point<T>(text: &str, read: impl Fn(&str) -> Result<T, Misread>) -> Option<String> {
     let instead = text.trim().replacen(',', ".", 1);
     (text.contains(',') && read(&instead).is_ok()).then_some(instead)
 }
 
-/// `"512K"`, `"10M"`, `"1.5G"`, `"64MB"`, `"1 GiB"`, or bytes. Each step is 1024, as for docker and systemd.
+/// Parses a size such as `"512K"`, `"10M"`, `"1.5G"`, `"64MB"`, `"1 GiB"` or a number of bytes. As in Docker
+/// and systemd, the units are powers of 1024.
 pub fn size(text: &str) -> Result<u64, Misread> {
     let wrong = || Misread::new(format!("\"{text}\" is not a size")).instead(with_a_point(text, size));
     let (number, unit) = number(text.trim()).ok_or_else(wrong)?;
@@ -162,14 +164,14 @@ pub fn size(text: &str) -> Result<u64, Misread> {
     u64::try_from(bytes).map_err(|_| wrong())
 }
 
-/// A size as it is written: `64M`.
+/// Formats a size in the largest unit that divides it exactly, such as `64M`.
 pub fn show_size(bytes: u64) -> String {
     let unit = [("T", 40), ("G", 30), ("M", 20), ("K", 10)].into_iter();
     let mut fits = unit.filter(|(_, shift)| bytes > 0 && bytes.is_multiple_of(1 << shift));
     fits.next().map_or_else(|| bytes.to_string(), |(unit, shift)| format!("{}{unit}", bytes >> shift))
 }
 
-/// `"50%"`, 0 to 100.
+/// Parses a percentage from 0 to 100, such as `"50%"`.
 pub fn share(text: &str) -> Result<u8, Misread> {
     let read = |text: &str| text.trim_end().parse::<u8>().ok().filter(|n| *n <= 100);
     let written = text.trim();
@@ -180,13 +182,13 @@ pub fn share(text: &str) -> Result<u8, Misread> {
     })
 }
 
-/// `"150%"`: of one processor.
+/// Parses a percentage of one CPU, such as `"150%"`.
 pub fn percent(text: &str) -> Result<u64, Misread> {
     let fits = |n: &u64| (1..=100_000).contains(n);
     let written = text.trim();
     let number = written.strip_suffix('%').and_then(|digits| digits.trim_end().parse::<u64>().ok());
     number.filter(fits).ok_or_else(|| {
-        // Without the sign small numbers are processors, as docker counts them.
+        // A small number without `%` probably means a number of CPUs, as it does in Docker.
         let bare = written.parse::<f64>().ok().filter(|n| *n > 0.0 && *n < 100_000.0);
         let meant = bare.map(|n| if n < 10.0 { (n * 100.0).round() as u64 } else { n.round() as u64 });
         let instead = meant.filter(fits).map(|n| format!("{n}%"));
@@ -194,7 +196,7 @@ pub fn percent(text: &str) -> Result<u64, Misread> {
     })
 }
 
-/// `"0022"`.
+/// Parses an octal file mode or mask, such as `"0022"`.
 pub fn octal(text: &str) -> Result<u32, Misread> {
     let written = text.trim();
     let digits = written.strip_prefix("0o").or_else(|| written.strip_prefix("0O")).unwrap_or(written);
@@ -202,7 +204,7 @@ pub fn octal(text: &str) -> Result<u32, Misread> {
     number.ok_or_else(|| Misread::new(format!("\"{text}\" is not a file mode mask")))
 }
 
-/// An exit code.
+/// Converts a number from 0 to 255 into an exit status.
 pub fn exit_code(number: i64) -> Result<Status, String> {
     i32::try_from(number)
         .ok()
@@ -211,7 +213,8 @@ pub fn exit_code(number: i64) -> Result<Status, String> {
         .ok_or_else(|| format!("{number} is not an exit code"))
 }
 
-/// A resource limit: `"infinity"`, `"soft:hard"`, a number or a size.
+/// Parses a resource limit into its soft and hard values. Accepts `"infinity"`, a number, a size, or
+/// `"soft:hard"`.
 pub fn rlimit(text: &str) -> Result<(u64, u64), Misread> {
     let one = |text: &str| match text.trim() {
         "infinity" | "unlimited" => Ok(u64::MAX),

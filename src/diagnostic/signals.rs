@@ -1,4 +1,5 @@
-//! Signals by their names, in every spelling that means one: of shells, systemd, docker, and woodward's own pages.
+//! Parses and formats signal names. It accepts the spellings of shells, systemd, Docker and woodward's own
+//! output.
 
 use std::str::FromStr;
 
@@ -7,13 +8,15 @@ use nix::sys::signal::Signal;
 use super::nearest;
 use super::quantities::Misread;
 
-/// Other names of some signals.
+/// Alternative signal names, each with its standard name.
 const ALIASES: &[(&str, &str)] = &[("CLD", "CHLD"), ("IOT", "ABRT"), ("POLL", "IO"), ("UNUSED", "SYS")];
 
-/// SIGRTMIN, as shells, systemd and container engines count, whatever this C library keeps for itself.
+/// The number of SIGRTMIN as shells, systemd and container runtimes define it, regardless of how many signals
+/// this C library reserves.
 pub const SIGRTMIN: i32 = 34;
 
-/// `"SIGTERM"`, `"term"`, `"15"`, `"SIGRTMIN+3"`, `"signal 40"`: its number.
+/// Parses a signal such as `"SIGTERM"`, `"term"`, `"15"`, `"SIGRTMIN+3"` or `"signal 40"`, and returns its
+/// number.
 pub fn signal(text: &str) -> Result<i32, Misread> {
     let upper = text.trim().to_uppercase();
     let number = upper.strip_prefix("SIGNAL ").or_else(|| upper.strip_prefix("SIG")).unwrap_or(&upper).trim();
@@ -32,12 +35,13 @@ pub fn signal(text: &str) -> Result<i32, Misread> {
     })
 }
 
-/// The numbers between the ordinary signals and the real-time ones are the C library's own.
+/// Returns `false` for the numbers between the standard and the real-time signals, which the C library
+/// reserves.
 fn signal_exists(number: i32) -> bool {
     Signal::try_from(number).is_ok() || number >= SIGRTMIN
 }
 
-/// `RTMIN`, `RTMIN+3`, `RTMAX-1`.
+/// Parses the name of a real-time signal, such as `RTMIN`, `RTMIN+3` or `RTMAX-1`.
 fn real_time(name: &str) -> Option<i32> {
     let (least, most) = (SIGRTMIN, nix::libc::SIGRTMAX());
     let steps = |rest: &str, sign: char| match rest.trim() {
@@ -52,7 +56,7 @@ fn real_time(name: &str) -> Option<i32> {
     (least..=most).contains(&number).then_some(number)
 }
 
-/// The name of a signal, as [`signal`] reads it.
+/// Returns the name of a signal in a form that [`signal`] accepts.
 pub fn signal_name(number: i32) -> String {
     match Signal::try_from(number) {
         Ok(signal) => signal.as_str().to_owned(),
@@ -64,7 +68,7 @@ pub fn signal_name(number: i32) -> String {
     }
 }
 
-/// Names of all ordinary signals.
+/// Returns the names of all standard signals.
 pub fn signal_names() -> impl Iterator<Item = &'static str> {
     Signal::iterator().map(Signal::as_str)
 }

@@ -1,38 +1,39 @@
-//! The files a tree was read from, and places in them.
+//! The source files of a tree, and positions in them.
 
 use std::path::{Path, PathBuf};
 
 use crate::input::resolved;
 
-/// One file that was read; a file that is included twice is two.
+/// Identifies a file in [`Sources`]. A file that is included twice gets two IDs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FileId(pub u32);
 
-/// A piece of a file, in bytes.
+/// A byte range in a source file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Span {
-    /// In which file.
+    /// The file that contains the range.
     pub file: FileId,
-    /// First byte.
+    /// The offset of the first byte.
     pub start: u32,
-    /// First byte after it.
+    /// The offset just past the last byte.
     pub end: u32,
 }
 
-/// One file.
+/// A source file.
 #[derive(Clone, Debug)]
 pub struct Source {
-    /// As it is shown to people.
+    /// The file name to show in messages.
     pub name: String,
-    /// Where it lies: `${dir}`, and the start of relative paths.
+    /// The file's directory. It is the value of `${dir}` and the base of relative paths.
     pub dir: PathBuf,
-    /// Its text.
+    /// The contents of the file.
     pub text: String,
-    /// Whose variables its values see (an index into the reader's scopes).
+    /// The variable scope of the file's values, as an index into the reader's scopes.
     pub scope: usize,
 }
 
-/// A tree that is read in one directory and carried out in another; what lies beside it lies there too.
+/// Maps paths for a tree that is read from one directory but will run from another. The files next to the
+/// tree move with it.
 #[derive(Clone, Debug)]
 pub struct Moved {
     from: PathBuf,
@@ -40,68 +41,70 @@ pub struct Moved {
 }
 
 impl Moved {
-    /// The tree of this file will lie in the directory `to`.
+    /// Returns the mapping that moves the directory of the tree file `file` to `to`.
     pub fn new(file: &Path, to: &Path) -> Moved {
         Moved { from: resolved(&directory(file)), to: to.to_path_buf() }
     }
 
-    /// Where a file will lie.
+    /// Returns the path that a file will have after the move.
     pub fn then(&self, path: &Path) -> PathBuf {
         let itself = resolved(path);
         itself.strip_prefix(&self.from).map_or_else(|_| path.to_path_buf(), |rest| join(&self.to, rest))
     }
 
-    /// Where a file lies now.
+    /// Returns the current path of a file, given its path after the move.
     pub fn now(&self, path: &Path) -> PathBuf {
         path.strip_prefix(&self.to).map_or_else(|_| path.to_path_buf(), |rest| join(&self.from, rest))
     }
 }
 
-/// Without a slash at the end if there is nothing to join.
+/// Joins two paths, without adding a trailing slash if `rest` is empty.
 fn join(dir: &Path, rest: &Path) -> PathBuf {
     if rest.as_os_str().is_empty() { dir.to_path_buf() } else { dir.join(rest) }
 }
 
-/// The absolute directory of a file.
+/// Returns the absolute path of the directory that contains `file`.
 pub fn directory(file: &Path) -> PathBuf {
     let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     std::path::absolute(dir).unwrap_or_else(|_| dir.to_path_buf())
 }
 
-/// Whether it is among `*.toml` of its directory, as a shell has it. Hidden files there are an editor's own: as long as
-/// `site.toml` is changed and not saved, Emacs has `.#site.toml` beside it, a link that leads nowhere.
+/// Returns whether a shell's `*.toml` would match `file`. Hidden files are excluded because editors create
+/// them: while `site.toml` has unsaved changes, Emacs keeps a dangling link named `.#site.toml` next to it.
 pub fn is_toml(file: &Path) -> bool {
     let is_hidden = file.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
     !is_hidden && file.extension().is_some_and(|end| end == "toml")
 }
 
-/// All files of one reading.
+/// All source files that were read for one tree or import.
 #[derive(Clone, Debug, Default)]
 pub struct Sources {
     files: Vec<Source>,
-    /// Of each file, where its lines start: places are asked for once per key, in files of thousands of lines.
+    /// The offsets of the line starts in each file. A position is looked up for every key, and files can have
+    /// thousands of lines.
     lines: Vec<Vec<usize>>,
 }
 
-/// A place as people count: lines and columns from 1, columns in characters.
+/// A position in a file. Lines and columns start at 1, and columns count characters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
-    /// The file as shown.
+    /// The file name as shown in messages.
     pub file: String,
-    /// Line.
+    /// The line number.
     pub line: u32,
-    /// Column.
+    /// The column number.
     pub column: u32,
 }
 
 impl Sources {
-    /// A number that changes with the text of any file (FNV-1a, 64 bits): the same everywhere for the same files.
+    /// Returns a 64-bit FNV-1a hash of the contents of all files. The same files give the same hash on every
+    /// host.
     pub fn version(&self) -> u64 {
         let texts = self.files.iter().flat_map(|file| file.text.bytes().chain([0]));
         texts.fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
     }
 
-    /// Takes a file in.
+    /// Adds a file and returns its ID.
     pub fn add(&mut self, source: Source) -> FileId {
         let starts = source.text.match_indices('\n').map(|(at, _)| at + 1);
         self.lines.push(std::iter::once(0).chain(starts).collect());
@@ -109,17 +112,17 @@ impl Sources {
         FileId(u32::try_from(self.files.len() - 1).unwrap_or(u32::MAX))
     }
 
-    /// The file of an id given by [`Sources::add`].
+    /// Returns the file for an ID from [`Sources::add`].
     pub fn file(&self, id: FileId) -> &Source {
         &self.files[id.0 as usize]
     }
 
-    /// The text of a span; empty if it does not fit the file.
+    /// Returns the text of a span, or an empty string if the span is not a valid range of its file.
     pub fn text(&self, span: Span) -> &str {
         self.file(span.file).text.get(span.start as usize..span.end as usize).unwrap_or("")
     }
 
-    /// Line and column of a span's start.
+    /// Returns the line and column where a span starts.
     pub fn place(&self, span: Span) -> Place {
         let file = self.file(span.file);
         let at = floor(&file.text, span.start as usize);
@@ -129,7 +132,8 @@ impl Sources {
         Place { file: file.name.clone(), line: count(line), column: count(column) }
     }
 
-    /// The line a span starts in, and how many characters of it the span covers (at least 1).
+    /// Returns the line in which a span starts, and the number of characters of that line that the span
+    /// covers (at least 1).
     pub fn line(&self, span: Span) -> (String, u32) {
         let text = &self.file(span.file).text;
         let start = floor(text, span.start as usize);
@@ -141,7 +145,7 @@ impl Sources {
     }
 }
 
-/// The nearest character boundary at or before `at`.
+/// Returns the nearest character boundary at or before `at`.
 fn floor(text: &str, at: usize) -> usize {
     let mut at = at.min(text.len());
     while !text.is_char_boundary(at) {

@@ -1,21 +1,23 @@
-//! Files with variables as compose and foreman read them: `NAME=value`, maybe behind `export`. Compose fills in variables,
-//! but for those between single quotes, and has comments behind a blank; to foreman all of that is text.
+//! Parses `.env` files as Compose and foreman do. Each line is `NAME=value`, optionally after `export`.
+//! Compose substitutes variables except in single quotes, and allows a comment after a space. foreman treats
+//! both as literal text.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::interpolation;
 use crate::input::limits::EXPANDED_SIZE;
 
-/// A variable of a file.
+/// A variable from an environment file.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Variable {
     pub name: String,
     pub value: String,
-    /// An `environment_file` of a tree gives it the same value.
+    /// Whether woodward's `environment_file` parser would produce the same value.
     pub is_same_here: bool,
 }
 
-/// The variables of a file in order, for compose; `environment` is known to `$NAME` in it.
+/// Parses a file as Compose does, and returns its variables in order. `$NAME` can refer to `environment` and
+/// to earlier lines.
 pub fn read(text: &str, environment: &BTreeMap<String, String>) -> Result<Vec<Variable>, String> {
     let mut all: Vec<Variable> = Vec::new();
     let (mut known, mut expanded) = (environment.clone(), 0);
@@ -29,7 +31,7 @@ pub fn read(text: &str, environment: &BTreeMap<String, String>) -> Result<Vec<Va
         let line = line.strip_prefix("export ").unwrap_or(line);
         let (name, value) = match line.split_once(['=', ':']) {
             Some((name, value)) => (name, value.trim_start()),
-            // A name alone hands that variable on.
+            // A name without a value takes its value from the environment.
             None => match environment.get(line.trim()) {
                 Some(value) => (line, &**value),
                 None => continue,
@@ -70,7 +72,7 @@ pub fn read(text: &str, environment: &BTreeMap<String, String>) -> Result<Vec<Va
         known.insert(name.to_owned(), value.clone());
         all.push(Variable { name: name.to_owned(), value, is_same_here: is_same && !has_colon });
     }
-    // The last assignment of a name counts.
+    // The last assignment to a name wins.
     let mut names = BTreeSet::new();
     all.reverse();
     all.retain(|variable| names.insert(variable.name.clone()));
@@ -78,7 +80,7 @@ pub fn read(text: &str, environment: &BTreeMap<String, String>) -> Result<Vec<Va
     Ok(all)
 }
 
-/// The variables of a file of compose's `format: raw`: all behind the `=` is the value.
+/// Parses a file in Compose's `format: raw`, where everything after the `=` is the value.
 pub fn read_raw(text: &str) -> Vec<Variable> {
     let pairs = text.lines().filter(|line| !line.trim_start().starts_with('#')).filter_map(|line| {
         let (name, value) = line.trim_start().split_once('=')?;
@@ -88,7 +90,8 @@ pub fn read_raw(text: &str) -> Vec<Variable> {
     pairs.collect()
 }
 
-/// The variables of a file in order, for foreman: quotes are taken off if they are around all of the value.
+/// Parses a file as foreman does, and returns its variables in order. Quotes are removed only if they enclose
+/// the whole value.
 pub fn read_for_foreman(text: &str) -> Vec<(String, String)> {
     let pair = |line: &str| {
         let line = line.trim_start();
@@ -111,7 +114,7 @@ fn without_backslashes(text: &str) -> String {
     let mut chars = text.chars();
     while let Some(c) = chars.next() {
         match if c == '\\' { chars.next() } else { Some(c) } {
-            // It is there instead of an `n` that had two in front.
+            // This newline replaced the `\n` of a `\\n`, so the first backslash stays.
             Some('\n') if c == '\\' => out.push_str("\\\n"),
             next => out.push(next.unwrap_or(c)),
         }
@@ -119,7 +122,8 @@ fn without_backslashes(text: &str) -> String {
     out
 }
 
-/// Whether an `environment_file` has the same for every backslash in double quotes.
+/// Returns whether woodward's `environment_file` parser handles every escape in this double-quoted text as
+/// Compose does.
 fn has_known_escapes(text: &str) -> bool {
     let mut chars = text.chars();
     while let Some(c) = chars.next() {
@@ -130,7 +134,7 @@ fn has_known_escapes(text: &str) -> bool {
     true
 }
 
-/// Where the quote ends.
+/// Returns the offset of the closing quote.
 fn closing(text: &str, quote: char) -> Option<usize> {
     let mut escaped = false;
     text.char_indices().find_map(|(at, c)| {
@@ -149,7 +153,7 @@ fn unescaped(text: &str) -> String {
                 Some('n') => out.push('\n'),
                 Some('r') => out.push('\r'),
                 Some('t') => out.push('\t'),
-                // Stays one for what is filled in next.
+                // Doubling keeps the `$` literal during the interpolation that follows.
                 Some('$') => out.push_str("$$"),
                 Some(other) => out.push(other),
                 None => out.push('\\'),
@@ -160,7 +164,7 @@ fn unescaped(text: &str) -> String {
     out
 }
 
-/// Whether an `environment_file` of a tree has all that foreman finds in it.
+/// Returns whether woodward's `environment_file` parser would read this file exactly as foreman does.
 pub fn is_plain(text: &str) -> bool {
     text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')).all(|line| {
         let Some((name, value)) = line.split_once('=') else { return false };

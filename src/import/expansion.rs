@@ -1,10 +1,11 @@
-//! `%(name)s` as Python fills it in, and the lists of `KEY=value` that supervisord reads.
+//! Expands Python's `%(name)s` syntax, and parses supervisord's lists of `KEY=value`.
 
 use std::collections::BTreeMap;
 
 use crate::input::limits::VALUE_SIZE;
 
-/// Fills in names; `value` knows them. `%%` is a percent sign; anything else behind one is an error, as it is there.
+/// Expands each `%(name)s`, using `value` to look up the name. `%%` is a percent sign. As in Python, any
+/// other use of `%` is an error.
 pub fn percent(text: &str, value: &mut dyn FnMut(&str) -> Option<String>) -> Result<String, String> {
     let mut out = String::new();
     let mut rest = text;
@@ -20,11 +21,11 @@ pub fn percent(text: &str, value: &mut dyn FnMut(&str) -> Option<String>) -> Res
         let (name, after) = rest.strip_prefix('(').and_then(|rest| rest.split_once(')')).ok_or_else(bad)?;
         let end = after.find(|c: char| c.is_ascii_alphabetic()).ok_or_else(bad)?;
         let (format, kind) = (&after[..end], &after[end..=end]);
-        let value = value(name).ok_or_else(|| format!("%({name})s: no such name"))?;
+        let value = value(name).ok_or_else(|| format!("cannot expand %({name})s: unknown name"))?;
         VALUE_SIZE.check(width(format).unwrap_or(0))?;
         out.push_str(
             &formatted(&value, format, kind)
-                .ok_or_else(|| format!("%({name}){format}{kind}: no such format"))?,
+                .ok_or_else(|| format!("cannot expand %({name}){format}{kind}: unsupported format"))?,
         );
         VALUE_SIZE.check(out.len())?;
         rest = &after[end + 1..];
@@ -41,7 +42,8 @@ fn width(format: &str) -> Option<usize> {
     if digits.is_empty() { Some(0) } else { digits.parse().ok() }
 }
 
-/// `02d`, `s`, `-5s`. It pads by hand, because `format!` panics at a width over 65535.
+/// Formats a value by a specification such as `02d`, `s` or `-5s`. It adds the padding itself, because
+/// `format!` panics at a width over 65535.
 fn formatted(value: &str, format: &str, kind: &str) -> Option<String> {
     let text = match kind {
         "d" | "i" | "u" => value.parse::<i64>().ok()?.to_string(),
@@ -59,7 +61,7 @@ fn formatted(value: &str, format: &str, kind: &str) -> Option<String> {
     })
 }
 
-/// `A="x,y",B=z`: pairs of words with `=` between and something behind.
+/// Parses a list of assignments such as `A="x,y",B=z`. Any one token may separate two assignments.
 pub fn pairs(text: &str) -> Result<BTreeMap<String, String>, String> {
     let words = words(text)?;
     let mut pairs = BTreeMap::new();
@@ -70,7 +72,7 @@ pub fn pairs(text: &str) -> Result<BTreeMap<String, String>, String> {
             }
             _ => {
                 return Err(format!(
-                    "{}: not KEY=value; a value with other than letters, digits and /.+-(): needs quotes",
+                    "expected KEY=value, found {}; quote any value that has characters other than letters, digits and _/.+-():",
                     pair.join("")
                 ));
             }
@@ -79,7 +81,7 @@ pub fn pairs(text: &str) -> Result<BTreeMap<String, String>, String> {
     Ok(pairs)
 }
 
-/// Words of letters, digits and some signs, quoted texts, and single characters.
+/// Splits text into tokens: bare words, quoted strings, and single characters of any other kind.
 fn words(text: &str) -> Result<Vec<String>, String> {
     let is_word = |c: char| c.is_ascii_alphanumeric() || "_/.+-():\u{e000}\u{e001}".contains(c);
     let mut words = Vec::new();
@@ -116,7 +118,7 @@ mod tests {
         };
         check("a%(n)s-%(n)02d-%(n)3d-100%%", Ok("a7-07-  7-100%"));
         check("date +%d", Err("use %% for a percent sign"));
-        check("%(m)s", Err("no such name"));
+        check("%(m)s", Err("unknown name"));
     }
 
     #[test]

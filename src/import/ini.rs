@@ -1,35 +1,38 @@
-//! Sections and keys as Python's `configparser` reads them for supervisord: a comment begins with `;` or `#` behind a blank,
-//! a line that is further in continues the one before, keys are of any case, and the last value of a key counts.
+//! Parses INI files as Python's `configparser` does for supervisord:
+//!
+//! * A comment starts with `;` or `#`, at the start of a line or after whitespace.
+//! * A line that is indented further continues the previous value.
+//! * Keys are case-insensitive, and the last value of a key wins.
 
 use std::collections::BTreeMap;
 
 use crate::input::limits::{CHILDREN, ERRORS};
 
-/// A section of one file or several.
+/// A section, merged from all files in which it appears.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Section {
-    /// In brackets.
+    /// The name between the brackets.
     pub name: String,
-    /// `FILE:LINE` of its first header.
+    /// The position of the section's first header, as `FILE:LINE`.
     pub place: String,
-    /// In which file it stands; an index of the caller.
+    /// The caller's index of the file that has the first header.
     pub file: usize,
-    /// By key.
+    /// The section's values, by lower-case key.
     pub keys: BTreeMap<String, Entry>,
 }
 
-/// A value and where it stands.
+/// The value of a key and its position.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Entry {
-    /// Lines of it are joined by newlines.
+    /// The text of the value. Continuation lines are joined with newlines.
     pub value: String,
-    /// `FILE:LINE`.
+    /// The position, as `FILE:LINE`.
     pub place: String,
-    /// See [`Section::file`].
+    /// The caller's index of the file that contains the value.
     pub file: usize,
 }
 
-/// Adds what a file says to `sections`, and what is wrong in it to `wrong`.
+/// Parses a file, adding its contents to `sections` and its syntax errors to `errors`.
 pub fn read(name: &str, file: usize, text: &str, sections: &mut Vec<Section>, wrong: &mut Vec<String>) {
     let (mut section, mut key) = (None, None::<String>);
     let mut indent = 0;
@@ -44,7 +47,7 @@ pub fn read(name: &str, file: usize, text: &str, sections: &mut Vec<Section>, wr
         let (code, commented) = uncommented(line);
         let value = code.trim();
         if value.is_empty() {
-            // An empty line belongs to a value that goes on behind it; one with a comment does not.
+            // A blank line can be part of a multi-line value, but a comment line is not.
             if let (Some(entry), false) = (entry(sections, section, key.as_deref()), commented) {
                 entry.value.push('\n');
             }
@@ -94,7 +97,7 @@ fn entry<'a>(
     sections[section?].keys.get_mut(key?)
 }
 
-/// A line without its comment, and whether there was one.
+/// Returns a line without its comment, and whether it had one.
 fn uncommented(line: &str) -> (&str, bool) {
     if line.trim_start().starts_with([';', '#']) {
         return ("", true);

@@ -1,10 +1,11 @@
-//! `$NAME` and `${NAME:-default}` as compose and dotenv fill them in.
+//! Substitutes `$NAME` and `${NAME:-default}` as Compose does in its YAML and `.env` files.
 
 use std::collections::BTreeMap;
 
 use crate::input::limits::{NESTING, VALUE_SIZE};
 
-/// Fills in variables; names of those that are not there and have no default are added to `missing`.
+/// Substitutes the variables in `text`. The names of unset variables that have no default are added to
+/// `missing`.
 pub fn fill(
     text: &str,
     known: &BTreeMap<String, String>,
@@ -19,7 +20,7 @@ pub fn fill(
             out.push('$');
             rest = after;
         } else if let Some(after) = rest.strip_prefix('{') {
-            let end = end(after)?.ok_or_else(|| format!("`${{{after}`: it is never closed"))?;
+            let end = end(after)?.ok_or_else(|| format!("`${{{after}`: the closing brace is missing"))?;
             out.push_str(&braced(&after[..end], known, missing)?);
             rest = &after[end + 1..];
         } else {
@@ -37,7 +38,7 @@ pub fn fill(
     Ok(out)
 }
 
-/// The brace that closes the first one, whatever is within.
+/// Returns the offset of the brace that closes a `${`, skipping nested braces. `text` starts after the `${`.
 fn end(text: &str) -> Result<Option<usize>, String> {
     let mut depth = 1;
     for (at, c) in text.char_indices() {
@@ -108,7 +109,7 @@ mod tests {
             assert!(why.contains(expected), "{text}: {why}");
         };
         refused("${N:?say it}", "N must be set: say it");
-        refused("${A", "never closed");
+        refused("${A", "closing brace is missing");
         refused("${A!}", "after the name");
     }
 }

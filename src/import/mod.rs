@@ -1,14 +1,15 @@
-//! Files of other supervisors as trees: what a site writes over when it moves in.
+//! Converts the configuration files of other supervisors into tree files.
 //!
-//! | rule | room |
+//! | input | module |
 //! |---|---|
-//! | `supervisord.conf`, with what it includes | [`supervisord`], read by [`ini`] |
-//! | a Procfile with `.env`, as foreman runs it | [`procfile`] |
-//! | the services of a compose file | [`compose`] |
-//! | bytes as people save them | [`text`] |
+//! | `supervisord.conf` and the files that it includes | [`supervisord`], parsed by `ini` |
+//! | a Procfile and its `.env`, as foreman runs them | [`procfile`] |
+//! | the services of a Compose file | [`compose`] |
+//! | text files in UTF-8 or UTF-16 | [`text`] |
 //!
-//! Every line is taken over, or is in [`Imported::left`] with the reason. What is right and yet a little different is in
-//! [`Imported::notes`]. All errors of a file are found at once; then there is no tree.
+//! Every line is either converted or listed in [`Imported::left`] with the reason. Lines that were converted
+//! but behave slightly differently are listed in [`Imported::notes`]. All errors in a file are reported
+//! together, and any error means that no tree is produced.
 
 pub mod compose;
 mod dotenv;
@@ -26,27 +27,27 @@ use std::path::{Path, PathBuf};
 
 use crate::units::read::import::text::Node;
 
-/// Everything about an import.
+/// The result of a successful import.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Imported {
-    /// The tree file.
+    /// The text of the tree file.
     pub text: String,
-    /// What was not taken over.
+    /// The items that were not imported.
     pub left: Vec<Remark>,
-    /// What to know of what was.
+    /// Notes about items that were imported.
     pub notes: Vec<Remark>,
-    /// Files with variables that the tree reads.
+    /// The environment files that the tree reads.
     pub reads: Vec<PathBuf>,
 }
 
-/// Something about a line.
+/// A comment on one line of the input.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Remark {
-    /// `FILE:LINE`, or `FILE`.
+    /// The position, as `FILE:LINE` or `FILE`.
     pub place: String,
-    /// The line, shortened; empty where the place says enough.
+    /// A shortened quote of the line. It is empty if the position is enough.
     pub what: String,
-    /// The reason.
+    /// The explanation.
     pub why: String,
 }
 
@@ -59,29 +60,30 @@ impl fmt::Display for Remark {
     }
 }
 
-/// What an import is asked for, and where.
+/// The parameters of an import.
 #[derive(Clone, Debug)]
 pub struct Asked {
-    /// The file.
+    /// The file to import.
     pub file: PathBuf,
-    /// Id of the tree; else by the file.
+    /// The ID of the tree. By default it is derived from the file.
     pub id: Option<String>,
-    /// The directory where the tree will lie, absolute; `None`: nobody knows.
+    /// The absolute path of the directory where the tree file will be stored, if it is known.
     pub tree: Option<PathBuf>,
-    /// The environment in which the file is read.
+    /// The environment variables that the file may refer to.
     pub environment: BTreeMap<String, String>,
-    /// Short name of this host.
+    /// The short name of the local host.
     pub host: String,
 }
 
 impl Asked {
-    /// The absolute directory of the file.
+    /// Returns the absolute path of the directory that contains the imported file.
     fn directory(&self) -> PathBuf {
         let absolute = std::path::absolute(&self.file).unwrap_or_else(|_| self.file.clone());
         absolute.parent().map_or_else(|| PathBuf::from("/"), Path::to_path_buf)
     }
 
-    /// A path in the tree: by `${dir}` if it lies with the tree, so that both can be moved.
+    /// Formats a path for the tree file. A path below the tree's directory is written relative to `${dir}`,
+    /// so that both can be moved together.
     fn path(&self, path: &Path) -> String {
         let path = clean(path);
         match self.tree.as_ref().and_then(|tree| path.strip_prefix(tree).ok()) {
@@ -92,7 +94,7 @@ impl Asked {
     }
 }
 
-/// Without `.` and `..`, as far as that can be said without looking.
+/// Removes `.` and `..` from a path without accessing the file system.
 fn clean(path: &Path) -> PathBuf {
     let mut clean = PathBuf::new();
     for part in path.components() {
@@ -105,26 +107,28 @@ fn clean(path: &Path) -> PathBuf {
     clean
 }
 
-/// In front of and behind a variable of the tree, in text that may have `${` of its own.
+/// Placeholders for the `${` and `}` of a tree variable. They distinguish it from a literal `${` in the
+/// imported text.
 const OPEN: char = '\u{e000}';
 const CLOSE: char = '\u{e001}';
 
-/// `${NAME}` of the tree.
+/// Returns a placeholder that becomes `${NAME}` in the tree file.
 fn variable(name: &str) -> String {
     format!("{OPEN}{name}{CLOSE}")
 }
 
-/// The text of a tree with its variables.
+/// Returns the text of a tree file, with the placeholders replaced by variables.
 fn tree(root: &Node) -> String {
     root.root().replace(OPEN, "${").replace(CLOSE, "}")
 }
 
-/// What was not taken over, as a comment of the tree: with the name of the file alone.
+/// Returns the tree file comment for an item that was not imported. It names the source file without its
+/// directory.
 fn comment(place: &str, what: &str, why: &str) -> String {
     format!("left: {what} ({}): {why}", place.rsplit('/').next().unwrap_or(place))
 }
 
-/// A line of a file for a message.
+/// Shortens a line of input for use in a message, and replaces its control characters.
 fn short(text: &str) -> String {
     let clean: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
     let clean = clean.replace(OPEN, "${").replace(CLOSE, "}");
@@ -134,11 +138,12 @@ fn short(text: &str) -> String {
     }
 }
 
-/// Ids of siblings, each once.
+/// The IDs that are already in use among siblings.
 #[derive(Default)]
 struct Ids(std::collections::BTreeSet<String>);
 
 impl Ids {
+    /// Returns an unused ID for `name`, appending `_` as often as needed.
     fn take(&mut self, name: &str) -> String {
         let mut id = crate::units::read::import::text::id(name);
         while !self.0.insert(id.clone()) {
@@ -148,10 +153,10 @@ impl Ids {
     }
 }
 
-/// A child that somebody starts by hand.
+/// Marks a child as one that an operator must start manually.
 fn not_at_boot(node: &mut Node) {
     node.set("autostart", "false");
 }
 
-/// What to know of such a child.
-const NOT_AT_BOOT: &str = "it stays down until `woodward start`";
+/// The note for a child that is not started automatically.
+const NOT_AT_BOOT: &str = "this service does not start automatically; start it with `woodward start`";

@@ -1,5 +1,10 @@
-//! A Procfile with its `.env`, as foreman runs it: one process of each type unless the formation says otherwise, ports in
-//! steps of 100 by type, everything through a shell. foreman ends all when one ends; a tree starts it again.
+//! Converts a Procfile and its `.env` into a tree, following foreman's rules:
+//!
+//! * Each process type has one process, unless the formation specifies another number.
+//! * The ports of successive types are 100 apart.
+//! * Commands use shell syntax.
+//!
+//! One behaviour differs: when a process exits, foreman stops all the others, but the tree restarts it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -9,18 +14,18 @@ use super::{Asked, Imported, Remark, dotenv};
 use crate::input::limits::CHILDREN;
 use crate::units::read::import::text::{Node, id, list, string, table};
 
-/// What foreman's flags say.
+/// The options that correspond to foreman's flags.
 #[derive(Clone, Debug, Default)]
 pub struct Foreman {
-    /// `all=1,web=2`; empty: one of each.
+    /// The number of processes per type, such as `all=1,web=2`. An empty string means one of each.
     pub formation: String,
-    /// First port; else `PORT` of `.env` or of the environment, else 5000.
+    /// The first port. The default is `PORT` from `.env` or from the environment, and otherwise 5000.
     pub port: Option<u32>,
-    /// Files with variables; else `.env` beside the Procfile, if it is there.
+    /// The environment files. The default is the `.env` next to the Procfile, if it exists.
     pub env: Vec<PathBuf>,
 }
 
-/// Makes a tree of the file; else everything that is wrong.
+/// Converts a Procfile into a tree, or returns all errors.
 pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>> {
     let shown = asked.file.display().to_string();
     let text = super::text::read(&asked.file).map_err(|why| vec![why])?;
@@ -43,11 +48,11 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
             _ => out.left.push(Remark {
                 place,
                 what: super::short(line),
-                why: "not NAME: COMMAND; foreman ignores it".into(),
+                why: "this line is not of the form NAME: COMMAND, so foreman ignores it too".into(),
             }),
         }
     }
-    // The last line of a name counts.
+    // The last line with a given name wins.
     let mut names = BTreeSet::new();
     types.reverse();
     types.retain(|(name, _)| names.insert(name.clone()));
@@ -80,7 +85,7 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
             out.notes.push(Remark {
                 place: shown.clone(),
                 what: name.clone(),
-                why: "the formation has no instance of it".into(),
+                why: "--formation gives this process type 0 instances, so it is not in the tree".into(),
             });
         }
         for number in 1..=count {
@@ -89,7 +94,7 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
             node.set("command", list(words(command)));
             if name == "release" {
                 node.set("kind", string("oneshot"));
-                let why = "Heroku runs it once per release, so it is a one-shot";
+                let why = "imported as a one-shot, because Heroku runs this command once per release";
                 out.notes.push(Remark { place: shown.clone(), what: name.clone(), why: why.into() });
             }
             let port = first + 100 * at as u32 + number - 1;
@@ -102,12 +107,13 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
         }
     }
     if root.children.is_empty() && wrong.is_empty() {
-        wrong.push(format!("{shown}: the formation has no process"));
+        wrong.push(format!("{shown}: --formation gives every process type 0 instances"));
     }
     if wrong.is_empty() { Ok(Imported { text: super::tree(&root), ..out }) } else { Err(wrong) }
 }
 
-/// What the files with variables say. The tree reads a file itself if it understands it as foreman does.
+/// Reads the environment files and returns their variables. The tree refers to the files if woodward parses
+/// all of them as foreman does. Otherwise the values are copied into the tree.
 fn variables(
     asked: &Asked,
     foreman: &Foreman,
@@ -140,13 +146,13 @@ fn variables(
         let pairs = all.iter().filter(|(name, _)| *name != "PORT").map(|(name, value)| (name, string(value)));
         root.set("environment", table(pairs));
         let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
-        let why = "woodward would parse parts of the file differently, so its values were copied into the tree: check who can read the tree file";
+        let why = "woodward would parse parts of the file differently, so its values were copied into the tree file; if they are secret, restrict its permissions";
         out.notes.push(Remark { place: names.join(", "), what: String::new(), why: why.into() });
     }
     all
 }
 
-/// So many of each type.
+/// Parses a formation and returns the number of processes of each type.
 fn formation(text: &str, types: &[(String, &str)]) -> Result<BTreeMap<String, u32>, String> {
     let text = if text.trim().is_empty() { "all=1" } else { text };
     let (mut counts, mut all) = (BTreeMap::new(), 0);
@@ -166,14 +172,14 @@ fn formation(text: &str, types: &[(String, &str)]) -> Result<BTreeMap<String, u3
     Ok(types.iter().map(|(name, _)| (name.clone(), counts.get(name).copied().unwrap_or(all))).collect())
 }
 
-/// The command, through a shell if it needs one.
+/// Returns the arguments for a command, wrapped in `sh -c` if it needs a shell.
 fn words(command: &str) -> Vec<String> {
     let plain = |c: char| c.is_ascii_alphanumeric() || " _./:@,+=-".contains(c);
     let assigns = command.split(' ').next().is_some_and(|word| word.contains('='));
     if command.chars().all(plain) && !assigns {
         return command.split_whitespace().map(str::to_owned).collect();
     }
-    // Several commands, or one behind an assignment, cannot take the place of the shell.
+    // `exec` cannot be used with a compound command or with a leading assignment.
     let one = !assigns
         && !command.contains(['|', '&', ';', '<', '>', '(', '`', '\n'])
         && !command.starts_with("exec ");

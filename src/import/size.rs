@@ -5,7 +5,7 @@ use std::path::Path;
 use crate::input::limits::{CHILDREN, EXPANDED_SIZE, Exceeded, TOTAL_FILE_SIZE};
 use crate::units::read::import::text::Node;
 
-/// What an import has read and produced so far.
+/// The amounts that an import has read and produced so far.
 #[derive(Default)]
 pub struct Totals {
     read: usize,

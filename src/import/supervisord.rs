@@ -1,10 +1,11 @@
-//! `supervisord.conf` as a tree: programs in the order of their priorities, groups and numbered processes as supervisors.
+//! Converts a `supervisord.conf` into a tree. Programs are ordered by priority. Groups, and programs with
+//! several processes, become supervisors.
 //!
-//! | there | here |
+//! | in supervisord | in the tree |
 //! |---|---|
-//! | `startretries` failed starts, each shorter than `startsecs`: FATAL | so many restarts within that time: parked |
-//! | nobody waits for the program before | the same: each is ready when it is executed |
-//! | a program that ends by itself leaves its processes behind | they are killed |
+//! | FATAL after `startretries` starts that each last less than `startsecs`. | Parked after as many restarts in that time. |
+//! | A program does not wait for the one before it. | The same. Each is ready as soon as it is executed. |
+//! | A program that exits leaves its other processes running. | Those processes are killed. |
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -17,15 +18,15 @@ use super::{Asked, Ids, Imported, Remark, expansion, short, variable};
 use crate::input::limits::{CHILDREN, Exceeded};
 use crate::units::read::import::text::{Node, string, table};
 
-/// Sections that are about supervisord's own ways in, and what woodward has instead.
+/// The sections that configure supervisord itself, each with a note on why the tree does not need it.
 const OWN: &[(&str, &str)] = &[
-    ("unix_http_server", "woodward has its own control socket"),
-    ("supervisorctl", "`woodward status`, `start`, `stop` and `logs` find the daemon automatically"),
-    ("rpcinterface:supervisor", "woodward serves its API on its control socket"),
-    ("include", "the included files were read"),
+    ("unix_http_server", "not needed, because woodward has its own control socket"),
+    ("supervisorctl", "not needed, because `woodward status`, `start`, `stop` and `logs` find the daemon automatically"),
+    ("rpcinterface:supervisor", "not needed, because woodward serves its API on its control socket"),
+    ("include", "the included files were imported into the same tree"),
 ];
 
-/// Keys of `[supervisord]` that are about itself.
+/// The keys of `[supervisord]` that affect only supervisord itself.
 const ITSELF: &[&str] = &[
     "logfile",
     "logfile_maxbytes",
@@ -40,20 +41,20 @@ const ITSELF: &[&str] = &[
     "strip_ansi",
 ];
 
-/// Everything that is known while programs are read.
+/// The state of one supervisord import.
 struct Reader<'a> {
     asked: &'a Asked,
-    /// Names of the files, and their directories for `%(here)s`.
+    /// The name of each file that was read, and its directory for `%(here)s`.
     files: Vec<(String, PathBuf)>,
     sections: Vec<Section>,
-    /// Of `[supervisord]`.
+    /// The `environment` of the `[supervisord]` section.
     environment: BTreeMap<String, String>,
     out: Imported,
     wrong: Vec<String>,
     totals: Totals,
 }
 
-/// Makes a tree of the file and of what it includes; else everything that is wrong.
+/// Converts a `supervisord.conf` and the files that it includes into a tree, or returns all errors.
 pub fn import(asked: &Asked) -> Result<Imported, Vec<String>> {
     let mut reader = Reader {
         asked,
@@ -110,7 +111,7 @@ impl Reader<'_> {
         for pattern in patterns.split_whitespace() {
             let found = matching(&asked.directory().join(pattern));
             if found.is_empty() {
-                self.note(&files.place, pattern, "no file matches it");
+                self.note(&files.place, pattern, "no file matches this pattern");
             }
             found.iter().for_each(|file| self.read(file));
         }
@@ -130,7 +131,7 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// What `[DEFAULT]` says holds in every section that does not say it itself.
+    /// Copies the keys of `[DEFAULT]` into every program section that does not set them itself.
     fn defaults(&mut self) {
         let Some(defaults) = self.section("DEFAULT").map(|section| section.keys.clone()) else { return };
         for section in self.sections.iter_mut().filter(|section| section.name.starts_with("program:")) {
@@ -148,6 +149,7 @@ impl Reader<'_> {
         self.out.notes.push(Remark { place: place.to_owned(), what: short(what), why: why.to_owned() });
     }
 
+    /// Records an item that is not imported, both in the result and as a comment on `node`.
     fn leave(&mut self, node: &mut Node, place: &str, what: &str, why: &str) {
         let what = short(what);
         node.comments.push(super::comment(place, &what, why));
@@ -158,14 +160,15 @@ impl Reader<'_> {
         self.wrong.push(format!("{place}: {why}"));
     }
 
-    // ---- values
 
-    /// A value with its `%(...)s` filled in. What only the environment knows stays a variable of the tree.
+    /// Returns a value with its `%(...)s` references expanded. A reference that only the environment defines
+    /// becomes a variable of the tree.
     fn text(&mut self, entry: &Entry, names: &Names) -> String {
         self.filled(entry, names, false)
     }
 
-    /// `split`: it will be split into words, so that a value with blanks is several.
+    /// Like [`Self::expand`]. If `split` is set, the result will be split into arguments, so an environment
+    /// value that has spaces or quotes is inserted directly.
     fn filled(&mut self, entry: &Entry, names: &Names, split: bool) -> String {
         let here = self.files.get(entry.file).map(|(_, here)| here.clone()).unwrap_or_default();
         let mut missing = Vec::new();
@@ -198,7 +201,7 @@ impl Reader<'_> {
             self.note(
                 &entry.place,
                 &format!("%(ENV_{name})s"),
-                "not set here: it is empty unless `woodward run` has it",
+                "this variable is not set now; it will be empty unless it is set in the environment of `woodward run`",
             );
         }
         text.unwrap_or_else(|why| {
@@ -207,11 +210,12 @@ impl Reader<'_> {
         })
     }
 
-    /// What `read` makes of a key; the default if there is none.
+    /// Parses the value of `key` with `read`. Returns `default` if the key is missing, or after reporting an
+    /// invalid value.
     fn value<T>(&mut self, section: &Section, key: &str, default: T, read: impl Fn(&str) -> Option<T>) -> T {
         let Some(entry) = section.keys.get(key) else { return default };
         let text = self.text(entry, &Names::default());
-        // A number may come from the environment.
+        // The value may come from the environment, and it is needed now rather than when the tree runs.
         let text = match text.strip_prefix(super::OPEN).and_then(|rest| rest.strip_suffix(super::CLOSE)) {
             Some(name) => {
                 let name = name.trim_start_matches("env.").trim_end_matches(":-");
@@ -241,7 +245,6 @@ impl Reader<'_> {
         })
     }
 
-    // ---- the tree
 
     fn root(&mut self) -> Node {
         let asked = self.asked;
@@ -266,7 +269,7 @@ impl Reader<'_> {
         root
     }
 
-    /// `[supervisord]`, and what is about its own ways in.
+    /// Converts the `[supervisord]` section, and adds a note for each section that is not needed.
     fn itself(&mut self, root: &mut Node) {
         for (name, why) in OWN {
             if let Some(place) = self.section(name).map(|section| section.place.clone()) {
@@ -310,7 +313,7 @@ impl Reader<'_> {
                     root,
                     &entry.place,
                     &format!("{key}={}", entry.value),
-                    "supervisord has no such key",
+                    "this is not a known key of [supervisord]",
                 ),
             }
         }
@@ -319,7 +322,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Programs and groups with their priorities.
+    /// Converts the programs and groups, and returns each with its priority.
     fn children(&mut self, root: &mut Node) -> Vec<(i64, Node)> {
         let (mut children, mut grouped) = (Vec::new(), Vec::new());
         for section in self.sections.clone() {
@@ -334,7 +337,7 @@ impl Reader<'_> {
                     None if self.section(&format!("fcgi-program:{program}")).is_some() => {}
                     None => self.refuse(
                         &programs.place,
-                        format!("[{}] names {program}: no such program", section.name),
+                        format!("[{}] lists the program {program}, which is not defined", section.name),
                     ),
                 }
                 grouped.push(program.to_owned());
@@ -364,37 +367,38 @@ impl Reader<'_> {
                     }
                 }
                 "eventlistener" => {
-                    let why = "event listeners use supervisord's protocol; use `woodward events --follow --json` instead";
+                    let why = "woodward does not support supervisord's event listener protocol; use `woodward events --follow --json` instead";
                     self.leave(root, &section.place, &whole, why);
                 }
                 "fcgi-program" => {
-                    let why = "supervisord passes the socket as standard input; `listen` passes sockets as descriptors 3 and up";
+                    let why = "FastCGI programs expect their socket on standard input, but woodward's `listen` passes sockets as file descriptors 3 and up";
                     self.leave(root, &section.place, &whole, why);
                 }
                 "inet_http_server" => {
-                    self.leave(root, &section.place, &whole, "woodward is controlled through a local socket");
+                    self.leave(root, &section.place, &whole, "woodward is controlled through a local socket; for a web interface, run `woodward web`");
                 }
                 "group" | "supervisord" | "DEFAULT" => {}
                 _ if OWN.iter().any(|(own, _)| *own == section.name) => {}
-                _ => self.leave(root, &section.place, &whole, "it configures supervisord itself"),
+                _ => self.leave(root, &section.place, &whole, "this section does not define a program, and woodward has no equivalent"),
             }
         }
         children
     }
 
-    /// Keys that are not known to be of such a section.
+    /// Reports the keys of `section` that are not in `known`.
     fn strange(&mut self, section: &Section, known: &[&str], node: &mut Node) {
         for (key, entry) in section.keys.iter().filter(|(key, _)| !known.contains(&&***key)) {
             self.leave(
                 node,
                 &entry.place,
                 &format!("{key}={}", entry.value),
-                "supervisord has no such key here",
+                "this is not a known key of this section",
             );
         }
     }
 
-    /// A path of a file as supervisord has it: from where it stands.
+    /// Resolves a relative path against the directory of the file that contains `entry`, and formats it for
+    /// the tree file.
     fn beside(&self, entry: &Entry, path: &str) -> String {
         if path.starts_with(['/', super::OPEN]) {
             return path.to_owned();
@@ -404,7 +408,7 @@ impl Reader<'_> {
     }
 }
 
-/// What the names in `%(...)s` mean, besides those of everybody.
+/// The values of the `%(...)s` names that are specific to one process.
 #[derive(Clone, Debug, Default)]
 struct Names {
     program: Option<String>,
@@ -414,10 +418,10 @@ struct Names {
     environment: BTreeMap<String, String>,
 }
 
-/// So many failed starts in a row, each at most so many seconds long.
+/// Returns the restart limit that corresponds to `startretries` and `startsecs`.
 fn limit(retries: i64, seconds: i64) -> String {
     if seconds == 0 {
-        // Whatever ends was up before: supervisord never gives it up.
+        // With `startsecs = 0`, every start counts as successful, so supervisord never gives up.
         return "{ intensity = 1000000, period = \"1m\" }".to_owned();
     }
     let starts = retries.saturating_add(1);
@@ -425,17 +429,18 @@ fn limit(retries: i64, seconds: i64) -> String {
     format!("{{ intensity = {}, period = \"{period}s\" }}", retries.clamp(0, 1_000_000))
 }
 
-/// supervisord raises a limit that is lower, and never lowers one: the hard limit stays as it is here.
+/// Returns a `soft:hard` limit that raises a resource limit to `least`, or `None` if it is already high
+/// enough. supervisord never lowers a limit, so the current hard limit is kept unless it is too low.
 fn at_least(resource: Resource, least: i64) -> Option<String> {
     let least = u64::try_from(least).ok()?;
     let (soft, hard) = getrlimit(resource).ok()?;
-    // A shell may have more open files than what an init starts.
+    // The current shell may allow more open files than a process started by init gets.
     let soft = if resource == Resource::RLIMIT_NOFILE { soft.min(1024) } else { soft };
     let hard = if hard == RLIM_INFINITY { "infinity".to_owned() } else { hard.max(least).to_string() };
     (soft < least).then(|| format!("{least}:{hard}"))
 }
 
-/// Files that a pattern of a shell means, in order.
+/// Returns the files that match a shell pattern, in sorted order.
 fn matching(pattern: &Path) -> Vec<PathBuf> {
     let found = glob::glob(&pattern.to_string_lossy());
     found.into_iter().flatten().flatten().filter(|file| file.is_file()).collect()

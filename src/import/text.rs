@@ -1,8 +1,9 @@
-//! Bytes of a file into text. A byte order mark says what it is; without one it is UTF-8, or refused with the place.
+//! Decodes the text files of an import. A byte order mark selects the encoding. A file without one must be
+//! UTF-8, or it is rejected with the number of the offending line.
 
 use std::path::Path;
 
-/// The text of a file, or why it cannot be read.
+/// Reads and decodes a file. The error is a message for the user.
 pub fn read(path: &Path) -> Result<String, String> {
     let name = path.display();
     let bytes = crate::input::read(path)
@@ -10,7 +11,7 @@ pub fn read(path: &Path) -> Result<String, String> {
     decode(&bytes).map_err(|why| format!("cannot read {name}: {why}"))
 }
 
-/// Lines end with `\n`.
+/// Decodes the contents of a file, and converts all line endings to `\n`.
 pub fn decode(bytes: &[u8]) -> Result<String, String> {
     let text = match bytes {
         [0xef, 0xbb, 0xbf, rest @ ..] => utf_8(rest),
@@ -25,7 +26,7 @@ fn utf_8(bytes: &[u8]) -> Result<String, String> {
     let line = |at: usize| bytes[..at].iter().filter(|byte| **byte == b'\n').count() + 1;
     if let Some(at) = bytes.iter().position(|byte| *byte == 0) {
         return Err(format!(
-            "line {}: a zero byte: the file is binary, or UTF-16 without a byte order mark",
+            "line {}: found a zero byte: the file is binary, or UTF-16 without a byte order mark",
             line(at)
         ));
     }
@@ -35,7 +36,7 @@ fn utf_8(bytes: &[u8]) -> Result<String, String> {
             let at = error.valid_up_to();
             let byte = bytes[at];
             Err(format!(
-                "line {}: byte 0x{byte:02x} is not UTF-8; if it is Latin-1: iconv -f latin1 -t utf-8",
+                "line {}: byte 0x{byte:02x} is not UTF-8; if it is Latin-1, convert the file with iconv -f latin1 -t utf-8",
                 line(at)
             ))
         }
@@ -71,6 +72,6 @@ mod tests {
             assert!(why.contains(expected), "{why}");
         };
         check(b"a\n\xfc = 1\n", "line 2: byte 0xfc is not UTF-8; if it is Latin-1");
-        check(b"a\0 \0=\0", "line 1: a zero byte");
+        check(b"a\0 \0=\0", "line 1: found a zero byte");
     }
 }

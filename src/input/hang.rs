@@ -42,7 +42,7 @@ enum Blocker {
 
 /// The threads that [`within`] has given up on, and when each began.
 static STUCK: Mutex<Vec<(Blocker, Instant, JoinHandle<()>)>> = Mutex::new(Vec::new());
-/// The locks that give out turns, by key.
+/// The mutex behind each [`Turn`], by key.
 static TURNS: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>> = Mutex::new(BTreeMap::new());
 /// The number of background calls that have outlasted [`GRACE`] and still run.
 static OVERDUE: AtomicUsize = AtomicUsize::new(0);

@@ -18,10 +18,10 @@ use limits::Limit;
 /// How long to wait for a file system to deliver a file, or for a pipe to get a writer.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How to treat a pipe or terminal whose writer is silent.
+/// How to treat a pipe or terminal whose writer sends nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Silence {
-    /// Wait as long as the writer is there.
+    /// Wait for as long as the writer keeps it open.
     Wait,
     /// Fail after the timeout.
     Fail,

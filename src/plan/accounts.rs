@@ -1,27 +1,28 @@
-//! Users and groups of this host, by name and number.
+//! Looks up the users and groups of this host by name or ID.
 //!
-//! The full build asks the name service (files, LDAP, systemd, whatever the host has). The small build is static,
-//! where the C library has no name service, so it reads `/etc/passwd` and `/etc/group` itself.
+//! The full build uses the name service (files, LDAP, systemd or whatever else the host has). The small build
+//! is statically linked, so its C library has no name service. It reads `/etc/passwd` and `/etc/group`
+//! itself.
 
 use std::io;
 
-/// A user.
+/// A user account.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
-    /// Login name.
+    /// The login name.
     pub name: String,
-    /// Number.
+    /// The user ID.
     pub uid: u32,
-    /// Number of the primary group.
+    /// The ID of the primary group.
     pub gid: u32,
 }
 
-/// What a login of a user begins with.
+/// The home directory and login shell of a user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Login {
-    /// Home directory.
+    /// The home directory.
     pub home: String,
-    /// Shell; empty: the host's.
+    /// The login shell. An empty string means the host's default.
     pub shell: String,
 }
 
@@ -36,14 +37,15 @@ mod name_service {
 
     use super::{Login, User, io};
 
-    /// The login of the user of this number; `None`: there is none.
+    /// Returns the home directory and shell of the user with this UID, if there is one.
     pub fn login(uid: u32) -> io::Result<Option<Login>> {
         let text = |path: std::path::PathBuf| path.to_string_lossy().into_owned();
         let user = found(nix::unistd::User::from_uid(uid.into()))?;
         Ok(user.map(|user| Login { home: text(user.dir), shell: text(user.shell) }))
     }
 
-    /// getpwnam(3) has several ways to say that there is nobody, or no file that would know, as in an image without users.
+    /// Maps "not found" errors to `None`. getpwnam(3) has several of them, for a missing user and for a
+    /// missing user database, as in a minimal container image.
     fn found<T>(answer: nix::Result<Option<T>>) -> io::Result<Option<T>> {
         match answer {
             Err(Errno::ENOENT | Errno::ESRCH | Errno::EBADF | Errno::EPERM) => Ok(None),
@@ -55,22 +57,22 @@ mod name_service {
         User { name: user.name, uid: user.uid.as_raw(), gid: user.gid.as_raw() }
     }
 
-    /// The user of this name; `None`: there is none.
+    /// Returns the user with this name, if there is one.
     pub fn user(name: &str) -> io::Result<Option<User>> {
         Ok(found(nix::unistd::User::from_name(name))?.map(known))
     }
 
-    /// The user of this number; `None`: there is none.
+    /// Returns the user with this UID, if there is one.
     pub fn user_numbered(uid: u32) -> io::Result<Option<User>> {
         Ok(found(nix::unistd::User::from_uid(uid.into()))?.map(known))
     }
 
-    /// The number of the group of this name; `None`: there is none.
+    /// Returns the GID of the group with this name, if there is one.
     pub fn group(name: &str) -> io::Result<Option<u32>> {
         Ok(found(nix::unistd::Group::from_name(name))?.map(|group| group.gid.as_raw()))
     }
 
-    /// All groups of the user of this name, `gid` among them.
+    /// Returns all groups of the named user, including `gid`.
     pub fn groups_of(name: &str, gid: u32) -> io::Result<Vec<u32>> {
         let name = std::ffi::CString::new(name)?;
         let groups = nix::unistd::getgrouplist(&name, gid.into())?;
@@ -84,7 +86,7 @@ mod own {
     use super::io;
     use super::{Login, User};
 
-    /// A file of the host; one that is not there is empty, as in an image without users.
+    /// Reads a file. A missing file counts as empty, since a container image may have no user database.
     #[cfg(not(feature = "full"))]
     fn read(path: &str) -> io::Result<String> {
         match std::fs::read(path) {
@@ -94,37 +96,37 @@ mod own {
         }
     }
 
-    /// The user of this name; `None`: there is none.
+    /// Returns the user with this name, if there is one.
     #[cfg(not(feature = "full"))]
     pub fn user(name: &str) -> io::Result<Option<User>> {
         Ok(users(&read("/etc/passwd")?).find(|user| user.name == name))
     }
 
-    /// The user of this number; `None`: there is none.
+    /// Returns the user with this UID, if there is one.
     #[cfg(not(feature = "full"))]
     pub fn user_numbered(uid: u32) -> io::Result<Option<User>> {
         Ok(users(&read("/etc/passwd")?).find(|user| user.uid == uid))
     }
 
-    /// The number of the group of this name; `None`: there is none.
+    /// Returns the GID of the group with this name, if there is one.
     #[cfg(not(feature = "full"))]
     pub fn group(name: &str) -> io::Result<Option<u32>> {
         Ok(groups(&read("/etc/group")?).find(|(group, ..)| *group == name).map(|(_, gid, _)| gid))
     }
 
-    /// All groups of the user of this name, `gid` among them.
+    /// Returns all groups of the named user, including `gid`.
     #[cfg(not(feature = "full"))]
     pub fn groups_of(name: &str, gid: u32) -> io::Result<Vec<u32>> {
         Ok(all_groups(&read("/etc/group")?, name, gid))
     }
 
-    /// The login of the user of this number; `None`: there is none.
+    /// Returns the home directory and shell of the user with this UID, if there is one.
     #[cfg(not(feature = "full"))]
     pub fn login(uid: u32) -> io::Result<Option<Login>> {
         Ok(logins(&read("/etc/passwd")?).find(|(number, _)| *number == uid).map(|(_, login)| login))
     }
 
-    /// Numbers and logins of passwd(5).
+    /// Parses a passwd(5) file into the UID, home directory and shell of each user.
     pub(super) fn logins(text: &str) -> impl Iterator<Item = (u32, Login)> {
         text.lines().filter_map(|line| {
             let mut fields = line.split(':').skip(2);
@@ -134,7 +136,7 @@ mod own {
         })
     }
 
-    /// Lines of passwd(5); what is no such line is passed over.
+    /// Parses a passwd(5) file, skipping malformed lines.
     pub(super) fn users(text: &str) -> impl Iterator<Item = User> {
         text.lines().filter_map(|line| {
             let mut fields = line.split(':');
@@ -144,7 +146,7 @@ mod own {
         })
     }
 
-    /// Lines of group(5): name, number, members.
+    /// Parses a group(5) file into the name, GID and member list of each group.
     pub(super) fn groups(text: &str) -> impl Iterator<Item = (&str, u32, &str)> {
         text.lines().filter_map(|line| {
             let mut fields = line.split(':');

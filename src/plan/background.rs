@@ -1,17 +1,18 @@
-//! Commands that are known to go into the background. woodward ends with a child what belongs to it, so that their daemon
-//! would be killed as soon as the command has ended.
+//! Recognizes commands that are known to daemonize. When a service's main process exits, woodward kills its
+//! other processes, so such a daemon would be killed right after it starts.
 
 use std::path::Path;
 
 use super::command_line;
 use crate::input::{self, limits};
 
-/// One that does, and what to write instead.
+/// A program that daemonizes, and how to keep it in the foreground.
 struct Daemon {
     program: &'static str,
-    /// It does with one of these arguments; empty: always.
+    /// The program daemonizes if it has any of these arguments. An empty list means always.
     with: &'static [&'static str],
-    /// But not with one of these. A single letter is found among others, too: `-D` in `-eD`.
+    /// The program stays in the foreground if it has any of these arguments. A one-letter flag also matches
+    /// within a group of flags, such as `-D` in `-eD`.
     unless: &'static [&'static str],
     instead: &'static str,
 }
@@ -59,7 +60,7 @@ const DAEMONS: &[Daemon] = &[
     daemon("zkServer.sh", &["start"], &[], "zkServer.sh start-foreground"),
 ];
 
-/// If a command goes into the background: what to write instead.
+/// Returns a foreground alternative if `command` is known to daemonize, and otherwise `None`.
 pub fn instead(command: &[String]) -> Option<&'static str> {
     let (program, arguments) = command.split_first()?;
     let name = Path::new(program).file_name()?.to_str()?;
@@ -89,8 +90,8 @@ fn is_given(given: &str, word: &str) -> bool {
         || letter.zip(letters).is_some_and(|(letter, letters)| letters.len() < 5 && letters.contains(letter))
 }
 
-/// Its default; its configuration may say something else, and then it must not be said twice. Who cannot read that cannot
-/// know.
+/// Returns whether nginx would daemonize, which is its default. Its configuration may have `daemon off`,
+/// which must not be given twice, so the answer is `false` if the configuration cannot be read.
 fn nginx(arguments: &[String]) -> bool {
     let after = |flag: &str| arguments.iter().skip_while(|word| *word != flag).nth(1);
     let only_asks = arguments.iter().any(|word| ["-t", "-T", "-v", "-V", "-s"].contains(&word.as_str()));
@@ -108,7 +109,7 @@ fn configuration(file: &str) -> Option<String> {
     String::from_utf8(input::peek(Path::new(file), limits::FILE_SIZE.max)?).ok()
 }
 
-/// Only if its arguments or its configuration say so.
+/// Returns whether Redis would daemonize. It does so only if its arguments or its configuration ask for it.
 fn redis(arguments: &[String]) -> bool {
     if let Some(given) = arguments.iter().skip_while(|word| *word != "--daemonize").nth(1) {
         return given == "yes";

@@ -1,36 +1,37 @@
-//! A command written as one string: split at blanks with quotes and backslashes as a shell would, without a shell.
+//! Splits a command that is written as one string. Whitespace, quotes and backslashes work as in a shell, but
+//! no shell is run.
 //!
-//! `${...}` is one piece of a word whatever is inside it, also between quotes; splitting comes before substitution. What
-//! only a shell could do is an error with a place.
+//! Splitting happens before variables are substituted, so a `${...}` is never split, whatever it contains.
+//! Syntax that only a shell could execute is an error with a position.
 
 use std::ops::Range;
 
-/// What only a shell could do, and where in the string it stands.
+/// The error for syntax that only a shell could execute.
 #[derive(Debug, PartialEq)]
 pub struct NeedsShell {
-    /// Bytes of the string.
+    /// The byte range of the syntax in the command.
     pub range: Range<usize>,
-    /// What it is; `None`: a quote that is never closed.
+    /// A description of the syntax, or `None` for a quote that is never closed.
     pub what: Option<String>,
 }
 
-/// One word, `${...}` still in it, and where it stood.
+/// One argument of a command, before its variables are substituted.
 #[derive(Debug, PartialEq)]
 pub struct Word {
-    /// Text.
+    /// The argument, with quotes and escapes removed.
     pub text: String,
-    /// Bytes of the string.
+    /// The byte range of the argument in the command.
     pub range: Range<usize>,
 }
 
-/// Splits a command.
+/// Splits a command into its arguments.
 pub fn split(command: &str) -> Result<Vec<Word>, NeedsShell> {
     let mut splitter = Splitter { command, at: 0, words: Vec::new() };
     splitter.run()?;
     Ok(splitter.words)
 }
 
-/// Where the `${...}` that begins at `at` ends (behind its brace); `None` if it does not.
+/// Returns the offset just past the `${...}` that starts at `at`, or `None` if it is never closed.
 pub fn end_of_variable(text: &str, at: usize) -> Option<usize> {
     let mut depth = 0;
     let bytes = text.as_bytes();
@@ -52,7 +53,7 @@ pub fn end_of_variable(text: &str, at: usize) -> Option<usize> {
     None
 }
 
-/// A program that is a shell, by its name.
+/// Returns whether the program's name is that of a known shell.
 pub fn is_shell(program: &str) -> bool {
     let name = program.rsplit('/').next().unwrap_or(program);
     matches!(name, "sh" | "bash" | "dash" | "zsh" | "ksh" | "ash" | "busybox" | "fish")
@@ -129,7 +130,7 @@ impl Splitter<'_> {
         Err(NeedsShell { range: start..start + 1, what: None })
     }
 
-    /// The character behind a backslash; a `$` so escaped begins no variable.
+    /// Consumes the character after a backslash. An escaped `$` does not start a variable.
     fn escaped(&mut self, text: &mut String) {
         match self.peek() {
             Some('$') if self.command[self.at..].starts_with("${") => {
@@ -177,7 +178,7 @@ fn needs(range: Range<usize>, what: impl Into<String>) -> NeedsShell {
     NeedsShell { range, what: Some(what.into()) }
 }
 
-/// `NAME=value`, as a shell would take it in front of a command.
+/// Returns whether a shell would treat `word` as a `NAME=value` assignment before a command.
 fn assigns(word: &str) -> bool {
     word.split_once('=').is_some_and(|(name, _)| {
         name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')

@@ -1,9 +1,11 @@
-//! A container in the place of a command.
+//! Services that run in a container.
 //!
-//! What stands for it is a process of our own, `contain`: it has the engine start the container, is ready when that has
-//! been done, passes signals on, and ends as the container does; so that the engine and the keeper see a child like any
-//! other. The words it is called with are those of `podman run`. docker takes the same, and of what an OCI runtime can do
-//! `contain` makes a bundle.
+//! The service's command is replaced by woodward's own wrapper process, `contain`. The wrapper has the
+//! container runtime start the container, becomes ready once it has started, forwards signals, and exits as
+//! the container does. The engine and the keeper therefore see an ordinary service.
+//!
+//! The wrapper takes the arguments of `podman run`. Docker accepts the same arguments. For an OCI runtime,
+//! `contain` converts the supported ones into a bundle.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,19 +14,21 @@ use super::sandbox::CAPABILITIES;
 use super::{Check, Identity, Probe, Reload, Resources, Sandbox, Stdin, WorkerPlan};
 use crate::diagnostic::encoding;
 
-/// This program, for a child that is one of our own processes: what the keeper is.
+/// The path that runs woodward's own executable, which is that of the keeper. It is the program of every
+/// wrapper process.
 pub const OWN: &str = "/proc/self/exe";
-/// The verb.
+/// The subcommand of the wrapper.
 pub const VERB: &str = "contain";
-/// Before a limit of the service, for the hosts where its control group does not hold the container.
+/// The prefix of an argument that passes a resource limit to the wrapper. It is needed on hosts where the
+/// container runs outside the service's cgroup.
 pub const LIMIT: &str = "--limit=";
-/// The service itself says when it is ready.
+/// The wrapper argument for a service that reports its own readiness.
 pub const SPEAKS: &str = "--speaks";
-/// What removes a container from the books of its engine has this long at least, however short `shutdown` is: cut off, it
-/// would leave a dead container behind.
+/// The minimum time allowed for removing a container from its runtime, however short `shutdown` is. An
+/// interrupted removal would leave a dead container behind.
 pub const TIDYING: Duration = Duration::from_secs(10);
 
-/// What runs containers.
+/// A container runtime.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names are those of the programs")]
 pub enum Engine {
@@ -35,10 +39,10 @@ pub enum Engine {
 }
 
 impl Engine {
-    /// All of them; the first that a host has is taken.
+    /// All runtimes in order of preference. The default is the first one that is installed.
     pub const ALL: [Engine; 4] = [Engine::Podman, Engine::Docker, Engine::Crun, Engine::Runc];
 
-    /// Its program.
+    /// Returns the name of the runtime's program.
     pub fn name(self) -> &'static str {
         match self {
             Engine::Podman => "podman",
@@ -48,52 +52,56 @@ impl Engine {
         }
     }
 
-    /// By the name of its program.
+    /// Returns the runtime whose program has this name.
     pub fn of(name: &str) -> Option<Engine> {
         Engine::ALL.into_iter().find(|engine| engine.name() == name)
     }
 
-    /// It only starts what lies in a directory: it knows neither images nor networks.
+    /// Returns whether this is a low-level OCI runtime, which runs a root directory and supports neither
+    /// images nor networks.
     pub fn is_runtime(self) -> bool {
         matches!(self, Engine::Crun | Engine::Runc)
     }
 }
 
-/// What the container is made of.
+/// The source of a container's root file system.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Root {
-    /// An image, by its name.
+    /// The name of an image.
     Image(String),
-    /// A directory with a root file system.
+    /// A directory that contains the root file system.
     Directory(String),
 }
 
-/// What a tree says of a container beside what it says of every service.
+/// The `container` table of a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Container {
-    /// Who runs it.
+    /// The container runtime.
     pub engine: Engine,
-    /// `None`: by the path of the child.
+    /// The container's name. By default it is derived from the service's path.
     pub name: Option<String>,
-    /// What it is made of.
+    /// The source of the root file system.
     pub root: Root,
-    /// `HOST:INSIDE[:OPTIONS]`.
+    /// The mounts, each of the form `HOST:INSIDE[:OPTIONS]`.
     pub mounts: Vec<String>,
-    /// `HOST:INSIDE`.
+    /// The published ports, each of the form `HOST:INSIDE`.
     pub ports: Vec<String>,
-    /// `None`: that of the host, or with ports the engine's own.
+    /// The network. The default is the host's network, or the runtime's default network if ports are
+    /// published.
     pub network: Option<String>,
-    /// Its root file system cannot be written.
+    /// Whether the root file system is read-only.
     pub read_only: bool,
-    /// More words for the engine.
+    /// Extra arguments for the runtime.
     pub options: Vec<String>,
-    /// `NAME`, whose value is in the environment of the engine, or `NAME=value`.
+    /// The container's variables. Each is `NAME=value`, or `NAME` to take the value from the runtime's
+    /// environment.
     pub environment: Vec<String>,
-    /// The service itself says when it is ready.
+    /// Whether the service reports its own readiness.
     pub speaks: bool,
 }
 
-/// Variables that mean something to the engine itself: they cannot go by its environment.
+/// Returns whether a variable affects the container runtime itself. Such a variable cannot be passed to the
+/// container through the runtime's environment.
 pub fn is_engines(name: &str) -> bool {
     const NAMES: &[&str] = &[
         "GODEBUG",
@@ -129,10 +137,10 @@ pub fn is_engines(name: &str) -> bool {
 }
 
 impl Container {
-    /// Makes of the plan of what runs inside that of the process which stands for it.
+    /// Turns the plan of the service inside the container into the plan of its wrapper process.
     ///
-    /// What asks or tells the running service is run inside, too. What is around it (`before_start`, `after_ready`,
-    /// `after_stop`) is the host's.
+    /// Probes, the reload command and the stop command run inside the container. The hooks (`before_start`,
+    /// `after_ready` and `after_stop`) run on the host.
     pub fn enclose(&self, plan: &mut WorkerPlan) {
         let words = self.words(plan);
         for command in std::iter::once(&mut plan.command).chain(&mut plan.command_on_restart) {
@@ -152,7 +160,7 @@ impl Container {
         };
         health.into_iter().chain(reload).chain(&mut plan.stop.command).for_each(inside);
         plan.after_stop.insert(0, self.call(&["--end"], []));
-        // The engine is root, and what is inside is who the engine makes it.
+        // The wrapper keeps woodward's own user. The runtime sets the user inside the container.
         plan.identity = Identity {
             nice: plan.identity.nice,
             limits: std::mem::take(&mut plan.identity.limits),
@@ -169,11 +177,12 @@ impl Container {
     fn call(&self, flags: &[&str], words: impl IntoIterator<Item = String>) -> Vec<String> {
         let name = self.name.iter().map(|name| format!("--name={name}"));
         let own = [OWN, VERB].iter().chain(flags).map(|word| (*word).to_owned()).chain(name);
-        // Behind the dashes nothing is a flag of our own.
+        // The wrapper does not parse the arguments after `--` as its own flags.
         own.chain([self.engine.name(), "--"].map(str::to_owned)).chain(words).collect()
     }
 
-    /// Everything in front of the command inside; first what is for `contain` itself: [`own_words`].
+    /// Returns the arguments that precede the container's command. Those for `contain` itself come first; see
+    /// [`own_words`].
     fn words(&self, plan: &WorkerPlan) -> Vec<String> {
         let mut words = Vec::new();
         limits(&plan.resources, |name, value| words.push(format!("{LIMIT}{name}={value}")));
@@ -228,12 +237,12 @@ impl Container {
     }
 }
 
-/// How many of the words behind the dashes are for `contain`: limits, and whether the service speaks.
+/// Returns how many of the leading arguments after `--` are for `contain` itself: the limits and [`SPEAKS`].
 pub fn own_words(words: &[String]) -> usize {
     words.iter().take_while(|word| word.starts_with(LIMIT) || *word == SPEAKS).count()
 }
 
-/// Whether two commands differ in nothing but the limits of a container.
+/// Returns whether two wrapper commands are equal apart from their resource limits.
 pub fn differ_in_limits(one: &[String], other: &[String]) -> bool {
     let bare = |command: &[String]| -> Vec<String> {
         let begin = command.iter().position(|word| word == "--").map_or(0, |at| at + 1);
@@ -245,7 +254,8 @@ pub fn differ_in_limits(one: &[String], other: &[String]) -> bool {
     one.first().is_some_and(|word| word == OWN) && bare(one) == bare(other)
 }
 
-/// Limits as the engine is told them where the control group of the service does not hold the container.
+/// Calls `emit` with the runtime's option name and value for each resource limit. They are used where the
+/// container runs outside the service's cgroup.
 fn limits(resources: &Resources, mut say: impl FnMut(&str, u64)) {
     let Resources { memory_max, memory_high, cpu_weight, cpu_quota, tasks_max, io_weight: _ } = resources;
     let mut some = |name: &str, value: Option<u64>| {
@@ -260,21 +270,22 @@ fn limits(resources: &Resources, mut say: impl FnMut(&str, u64)) {
     some("pids-limit", *tasks_max);
 }
 
-/// What a person calls a command, also if that runs in a container.
+/// Returns a command without the wrapper's own part, up to and including `--`, for display. Other commands
+/// are returned unchanged.
 pub fn inside(command: &[String]) -> &[String] {
     let is_ours = command.first().is_some_and(|word| word == OWN);
     let dashes = command.iter().position(|word| word == "--").filter(|_| is_ours);
     &command[dashes.map_or(0, |at| at + 1)..]
 }
 
-/// The name of the container of a child: `site/analysis` is `site.analysis`.
+/// Returns the container name for a service's path: `site/analysis` becomes `site.analysis`.
 pub fn name_of(path: &str) -> String {
     let letters = path.replace('.', "..").replace('/', ".");
     let name: String = letters
         .chars()
         .map(|c| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '_' })
         .collect();
-    // Engines want a letter or a digit in front.
+    // Container runtimes require a name to start with a letter or a digit.
     if name.starts_with(|c: char| c.is_ascii_alphanumeric()) { name } else { format!("w{name}") }
 }
 

@@ -1,8 +1,9 @@
-//! Parts of a plan: one subtree as a tree of its own, and a plan without some of its subtrees.
+//! Extracts parts of a plan: one subtree as a tree of its own, or a plan with some subtrees replaced by
+//! services.
 //!
-//! A subtree that is hosted alone keeps its full paths. Above it stand the supervisors it has in the tree, each with
-//! this one child and nothing to decide: whatever ends the subtree ends them, and so the tree. What that end means is
-//! for whoever hosts it to say. Everything that is inherited from above is in the plans of the workers already.
+//! A subtree that runs alone keeps its full paths. Its ancestors remain as supervisors that have only one
+//! child and never restart it, so the whole tree exits when the subtree does. The host of the tree decides
+//! what that exit means. Inherited values are already part of each service's plan.
 
 use std::collections::BTreeSet;
 
@@ -12,19 +13,20 @@ use woodward_engine::spec::{self, AutoShutdown, Child, Children, Exhausted, Kind
 use super::{Plan, WorkerPlan};
 use crate::diagnostic::nearest;
 
-/// There is no such subtree.
+/// The error for a path that is not a subtree.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot run {path} alone: {why}")]
 pub struct CutError {
-    /// The path that was asked for.
+    /// The requested path.
     pub path: String,
-    /// What is wrong with it.
+    /// Why the path cannot be used.
     pub why: &'static str,
-    /// A path that may have been meant, or the one to take instead.
+    /// A suggested path: a similar one, or the supervisor of the requested service.
     pub instead: Option<String>,
 }
 
-/// The subtree at a supervisor's full path as a tree of its own. At the root: the plan as it is.
+/// Returns the subtree at a supervisor's full path as a plan of its own. The root's path returns the plan
+/// unchanged.
 pub fn at(plan: &Plan, path: &str) -> Result<Plan, CutError> {
     let mut plan = plan.clone();
     if path == &*plan.tree.id {
@@ -50,8 +52,9 @@ pub fn at(plan: &Plan, path: &str) -> Result<Plan, CutError> {
     Ok(plan)
 }
 
-/// The plan with workers in the places of supervisors: `stand_in` says by which worker a path is stood in for; it
-/// takes over the supervisor's id, restart type, significance, deadline and order among its siblings.
+/// Returns a plan in which some supervisors are replaced by services. `stand_in` returns the replacement for
+/// a path, if any. A replacement keeps the supervisor's ID, restart type, significance, shutdown timeout and
+/// position among its siblings.
 pub fn stand_in(plan: &Plan, stand_in: &mut dyn FnMut(&str) -> Option<(spec::Worker, WorkerPlan)>) -> Plan {
     let mut plan = plan.clone();
     let mut gone = BTreeSet::new();
@@ -66,12 +69,13 @@ pub fn stand_in(plan: &Plan, stand_in: &mut dyn FnMut(&str) -> Option<(spec::Wor
     plan
 }
 
-/// `path` is `above` or below it.
+/// Returns whether `path` is `above` or one of its descendants.
 pub fn is_within(path: &str, above: &str) -> bool {
     path.strip_prefix(above).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// A supervisor that passes everything on, with the child on the way to `below`, and what is at the end of that way.
+/// Returns a supervisor that has only the child on the path to `below` and escalates every failure. Also
+/// returns the kind of the child at the end of that path.
 fn alone(supervisor: &Supervisor, below: &str) -> Option<(Supervisor, Kind)> {
     let (id, rest) = below.split_once('/').map_or((below, None), |(id, rest)| (id, Some(rest)));
     let Children::List(children) = &supervisor.children else { return None };
@@ -85,7 +89,7 @@ fn alone(supervisor: &Supervisor, below: &str) -> Option<(Supervisor, Kind)> {
         }
         (Some(_), Kind::Worker(_)) => return None,
     };
-    // Giving up is told from ending as planned by the end of the tree, where the subtree can end as planned at all.
+    // If the subtree can shut down normally, the tree's exit must distinguish that from giving up.
     let normal = matches!(&child.kind, Kind::Supervisor(inner) if inner.auto_shutdown != AutoShutdown::Never);
     child.restart = if normal { Restart::Transient } else { Restart::Permanent };
     child.significant = normal;
@@ -126,7 +130,7 @@ fn replace(
     }
 }
 
-/// Workers of which nothing is left in the tree are dropped.
+/// Drops the service plans that the tree no longer refers to, and renumbers the keys of the others.
 fn rekey(plan: &mut Plan) {
     let mut kept = Vec::new();
     each(&mut plan.tree.root, &mut |child| {

@@ -1,12 +1,17 @@
-//! What differs between two plans of one child, in the words of the tree file, and when it takes effect.
+//! Compares two plans of a child, and lists the tree file keys that differ and when each change takes effect.
 //!
-//! | takes effect | keys |
-//! |---|---|
-//! | by a restart | `command`, `kind`, `user`, `group`, `supplementary_groups`, `umask`, `nice`, `oom_score_adjust`, `limits`, `working_directory`, `stdin`, `environment`, `environment_file`, `pass_environment` (what comes out of them), `listen`, `lazy`, `output`, `stderr`, `log_rate_limit`, `stop.kill`, everything that has no row here |
-//! | at the next start | `command_on_restart`, `directories`, `before_start`, `after_ready`, `ready` (a start that is not ready yet is made anew) |
-//! | at once | `health` (with a watchdog: by a restart), `stop.command`, `stop.signal`, `after_stop`, `reload`, `description`, and all that the supervisor goes by: `restart`, `significant`, `shutdown`, `backoff`, `limit`, `after`, exit statuses, every key of a supervisor, the order of children |
+//! * **After a restart:** `command`, `kind`, `user`, `group`, `supplementary_groups`, `umask`, `nice`,
+//!   `oom_score_adjust`, `limits`, `working_directory`, `stdin`, `listen`, `lazy`, `output`, `stderr`,
+//!   `log_rate_limit`, `stop.kill`, the variables that result from `environment`, `environment_file` and
+//!   `pass_environment`, and the sandbox keys.
+//! * **At the next start:** `command_on_restart`, `directories`, `before_start`, `after_ready`, `runtime_max`
+//!   and `ready`. A service that is not ready yet is started again.
+//! * **Immediately:** `health` (but a watchdog needs a restart), `stop.command`, `stop.signal`, `after_stop`,
+//!   `reload`, `description`, and the cgroup limits where the host allows it. The same applies to everything
+//!   that the supervisor uses: `restart`, `significant`, `shutdown`, `backoff`, `limit`, `after`, the exit
+//!   statuses, every key of a supervisor, and the order of children.
 //!
-//! One comparison: what `apply --dry-run` shows is what `apply` goes by.
+//! `apply` and `apply --dry-run` use the same comparison.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,12 +23,12 @@ use super::container::{Engine, differ_in_limits};
 use super::resources::{Home, LIMITS, Resources};
 use super::{Check, Health, Identity, Plan, Sandbox, WorkerPlan};
 
-/// A key that differs.
+/// A key whose value differs between two plans.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
-    /// Key of the tree file, dotted in a table.
+    /// The key in the tree file. A key inside a table is written with dots.
     pub key: String,
-    /// When it takes effect.
+    /// When the change takes effect.
     pub effect: Effect,
 }
 
@@ -31,17 +36,17 @@ pub struct Change {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Effect {
-    /// At once; nothing has to be restarted.
+    /// Immediately, without a restart.
     Now,
-    /// When the child is started the next time.
+    /// The next time the child starts.
     NextStart,
-    /// By a restart.
+    /// Only after the child is restarted.
     Restart,
 }
 
-/// What differs between two plans of a worker.
+/// Returns the differences between two plans of a service.
 pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
-    // Every field is named, so that a new one cannot be forgotten here.
+    // Every field is listed, so that the compiler reports a new one that is not compared.
     let WorkerPlan {
         path: _,
         description,
@@ -121,7 +126,7 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
     say(stop.command != new.stop.command, "stop.command", Now);
     say(stop.signal != new.stop.signal, "stop.signal", Now);
     say(stop.kill != new.stop.kill, "stop.kill", Restart);
-    // A service with a watchdog was told so when it was started.
+    // A service learns about its watchdog from its environment, when it starts.
     let watchdog = |health: &Option<Health>| {
         health.as_ref().is_some_and(|health| matches!(health.check, Check::Watchdog(_)))
     };
@@ -137,7 +142,7 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
     }
     let Sandbox { no_new_privileges, capabilities, private_tmp, read_only_paths, strict } = sandbox;
     say(*strict != new.sandbox.strict, "harden", Restart);
-    // It brings the others with it.
+    // `harden` sets the following keys too, so they are not listed when it is turned on or off.
     let alone = strict.is_some() == new.sandbox.strict.is_some();
     say(alone && *no_new_privileges != new.sandbox.no_new_privileges, "no_new_privileges", Restart);
     say(alone && *capabilities != new.sandbox.capabilities, "capabilities", Restart);
@@ -147,19 +152,21 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
     changes
 }
 
-/// Control groups take other limits at any time; what stands in for one on a host that has none, is a process's from its start.
+/// Returns when a change of resource limits takes effect. The limits of a cgroup can change at any time, but
+/// the `setrlimit` substitutes for a missing controller are set when a process starts.
 fn by_groups(old: &Resources, new: &Resources) -> Effect {
     let held =
         |resources: &Resources| resources.given().all(|limit| *limit.controller.home() != Home::Nowhere);
     if held(old) && held(new) { Effect::Now } else { Effect::Restart }
 }
 
-/// Whether a process of the one is a process of the other: nothing differs that takes a restart.
+/// Returns whether a process that was started with `old` can keep running under `new`, because no change
+/// needs a restart.
 pub fn is_same(old: &WorkerPlan, new: &WorkerPlan) -> bool {
     worker(old, new).iter().all(|change| change.effect != Effect::Restart)
 }
 
-/// Names of variables that differ, never their values.
+/// Returns the names of the environment variables that differ. It never returns their values.
 fn differing_names<'p>(old: &'p WorkerPlan, new: &'p WorkerPlan) -> Vec<&'p str> {
     if Arc::ptr_eq(&old.environment, &new.environment) || old.environment == new.environment {
         return Vec::new();
@@ -172,7 +179,8 @@ fn differing_names<'p>(old: &'p WorkerPlan, new: &'p WorkerPlan) -> Vec<&'p str>
     names.into_iter().filter(|name| old.get(name) != new.get(name)).collect()
 }
 
-/// What differs in what the supervisor of a child goes by, its place among its siblings aside.
+/// Returns the differences in the keys that control how a child is supervised, apart from its position among
+/// its siblings.
 pub fn child(old: &spec::Child, new: &spec::Child) -> Vec<Change> {
     let spec::Child { id: _, restart, significant, shutdown, after, backoff, kind } = old;
     let mut keys = Keys::default();
@@ -205,7 +213,7 @@ pub(crate) fn head(old: &Plan, new: &Plan, path: &str) -> Vec<Change> {
     keys.0
 }
 
-/// What differs in the flags of a supervisor.
+/// Returns the differences between the keys of two supervisors.
 pub fn supervisor(old: &spec::Supervisor, new: &spec::Supervisor) -> Vec<Change> {
     let mut keys = Keys::default();
     keys.supervisor(old, new);

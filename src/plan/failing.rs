@@ -1,6 +1,7 @@
-//! What becomes of a tree whose services keep crashing, alone or together: the engine itself, under a virtual clock.
+//! Predicts what happens to a tree when some of its services keep crashing, by running the real engine with a
+//! virtual clock.
 //!
-//! The failing ones end as soon as they are started, again and again; all others do what is asked of them at once.
+//! The failing services exit as soon as they start, every time. All other services start and stop instantly.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::time::Duration;
@@ -8,21 +9,22 @@ use std::time::Duration;
 use woodward_engine::spec::{self, Children, Exhausted, Kind, Restart, Strategy};
 use woodward_engine::{Effect, Engine, Event, Exit, Gen, Key, ReqId, Time, Verb, What};
 
-/// What has not happened after so long does not happen.
+/// How far ahead the prediction looks, in virtual time.
 const HORIZON: Duration = Duration::from_secs(3600);
-/// A forecast that takes more steps is not made.
+/// The number of engine steps after which the prediction is abandoned.
 const MAX_STEPS: usize = 50_000;
 
-/// The outcome.
+/// The result of a prediction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outcome {
-    /// Supervisors that gave up, and when they did first.
+    /// The supervisors that gave up, by path, each with the time at which it first did.
     pub gave_up: BTreeMap<String, Duration>,
-    /// The whole tree has ended.
+    /// The time at which the whole tree exited, if it did.
     pub tree_ended: Option<Duration>,
 }
 
-/// What follows if the services at these paths fail. `None`: it would take too long to find out.
+/// Predicts the outcome if the services at the `failing` paths keep crashing. Returns `None` if that takes
+/// too many steps.
 pub fn outcome(tree: &spec::Tree, failing: &[String]) -> Option<Outcome> {
     let failing: HashSet<&str> = failing.iter().map(String::as_str).collect();
     let mut workers = BTreeMap::new();
@@ -74,7 +76,7 @@ pub fn outcome(tree: &spec::Tree, failing: &[String]) -> Option<Outcome> {
     None
 }
 
-/// What a start leads to.
+/// Returns the input events that follow the start of a service.
 fn life(generation: Gen, worker: Option<&spec::Worker>, fails: bool) -> Vec<Event> {
     let ends = |exit| Event::Ended { generation, exit };
     let oneshot = worker.is_some_and(|worker| worker.oneshot);
@@ -96,7 +98,7 @@ fn collect<'t>(supervisor: &'t spec::Supervisor, into: &mut BTreeMap<Key, &'t sp
     }
 }
 
-/// Services that restart each alone and share one account of restarts, by their supervisor.
+/// Returns the path of each `one_for_one` supervisor, with the services that share its restart budget.
 pub fn accounts(tree: &spec::Tree) -> Vec<(String, Vec<String>)> {
     fn walk(supervisor: &spec::Supervisor, path: &str, into: &mut Vec<(String, Vec<String>)>) {
         let Children::List(children) = &supervisor.children else { return };

@@ -1,8 +1,8 @@
-//! Which nodes may run a tree, and by what rules.
+//! The failover settings of a tree: which nodes may run it, and under what rules.
 //!
-//! A tree with it is a *group* of a cluster: it runs where the cluster says, and what it is told here must be the same on
-//! all nodes. Where the register is and how to log in is in the settings, not here. What holds between the groups of one
-//! node is in [`super::together`].
+//! A tree with these settings is a failover group. It runs on the node that the cluster chooses, and its
+//! settings must be the same on all nodes. The etcd endpoints and credentials are in the daemon's settings
+//! instead. The rules that relate the groups of one node are in [`super::together`].
 
 use std::fmt;
 use std::net::IpAddr;
@@ -14,39 +14,42 @@ use woodward_engine::cluster::{self, Name, Timing};
 
 use super::Plan;
 
-/// What a tree says of its place in a cluster.
+/// The `[failover]` table of a tree.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Failover {
-    /// What the cluster decides by.
+    /// The rules by which the cluster places the group.
     pub group: cluster::Group,
-    /// The rhythm; all trees of a node have the same.
+    /// The timing profile. All groups on a node must use the same one.
     pub timing: Timing,
-    /// Brought up on the node that runs the tree, after it is ready, and taken down first.
+    /// The virtual IP addresses. They are added after the tree is ready, and removed before it stops.
     pub addresses: Vec<Address>,
-    /// Nothing of the tree sends to the network past the deadline, whatever is frozen.
+    /// Whether a packet filter drops the tree's outgoing traffic once the lease expires, even if woodward is
+    /// frozen.
     pub gate: bool,
-    /// Services in a process namespace of their own, so that what forks away dies with the keeper too.
+    /// Whether the services run in their own PID namespace, so that detached processes also die with the
+    /// keeper.
     pub isolate: bool,
-    /// Refuse to run where one more failure could make the tree run twice: [`Failover::splits`].
+    /// Whether to refuse to run if one more failure could make the tree run on two nodes. See
+    /// [`Failover::splits`].
     pub strict: bool,
-    /// How a node is fenced: agents are tried in this order until one succeeds.
+    /// The fence agents. They are tried in this order until one succeeds.
     pub agents: Vec<Agent>,
-    /// Pacemaker carries it out, not woodward's own cluster.
+    /// Whether Pacemaker manages the group instead of woodward's own cluster.
     pub pacemaker: bool,
-    /// Run where the tree runs, before it moves from there; each must succeed.
+    /// The commands that run on the current node before the tree moves away. Each must succeed.
     pub before_move: Vec<Vec<String>>,
-    /// Run on the better node before the tree goes back to it.
+    /// The command that runs on the preferred node before the tree fails back to it.
     pub probe: Option<Vec<String>>,
 }
 
-/// A virtual address.
+/// A virtual IP address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
-    /// The address.
+    /// The IP address.
     pub ip: IpAddr,
-    /// Length of the network's prefix, bits.
+    /// The length of the network prefix, in bits.
     pub prefix: u8,
-    /// Network interface.
+    /// The network interface.
     pub device: String,
 }
 
@@ -59,39 +62,42 @@ impl fmt::Display for Address {
 /// A fence agent: a command that reads its options, `name=value` lines, from its standard input.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Agent {
-    /// Program and arguments.
+    /// The program and its arguments.
     pub command: Vec<String>,
-    /// File with options, read when it is used; `{node}` in a value is the node to be fenced.
+    /// A file of options that is read each time the agent runs. `{node}` in a value is replaced by the node
+    /// to fence.
     pub options_file: Option<PathBuf>,
-    /// It has failed if it has not ended after this time.
+    /// The time after which the agent is considered to have failed.
     pub within: Duration,
-    /// The nodes it can fence; empty: all.
+    /// The nodes that the agent can fence. An empty list means all nodes.
     pub nodes: Vec<Name>,
-    /// Agents of one level must all succeed; the least is tried first, and those without one after them.
+    /// The fencing level. All agents of one level must succeed. The lowest level is tried first, and agents
+    /// without a level are tried last.
     pub level: Option<u8>,
-    /// It switches the node on again once it was off.
+    /// Whether the agent powers the node on again after powering it off.
     pub reboot: bool,
 }
 
-/// What a node offers against two at work at once; of its settings.
+/// The protections against split brain that a node's settings provide.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Site {
-    /// Members of the store.
+    /// The number of etcd members.
     pub members: usize,
-    /// The keeper feeds a watchdog device.
+    /// Whether the keeper feeds a watchdog device.
     pub watchdog: bool,
 }
 
 impl Agent {
-    /// Whether it can fence this node.
+    /// Returns whether the agent can fence `node`.
     pub fn fences(&self, node: &str) -> bool {
         self.nodes.is_empty() || self.nodes.iter().any(|known| **known == *node)
     }
 }
 
 impl Failover {
-    /// What a `strict` group may not be run with: each failure that could make it run twice, or be the end of it, with
-    /// its remedy. Empty if the group is not strict. `guarded`: a stock guard checks its token ([`guarded`]).
+    /// Returns why a `strict` group must not run: each single failure that could make it run twice or stop
+    /// altogether, with a remedy. The list is empty if the group is not strict. `guarded` is the result of
+    /// [`guarded`].
     pub fn splits(&self, guarded: bool, site: Site) -> Vec<String> {
         if !self.strict {
             return Vec::new();
@@ -103,7 +109,7 @@ impl Failover {
             let members = if site.members == 1 { "one member" } else { "two members" };
             let members = if site.members == 0 { "no member" } else { members };
             splits.push(format!(
-                "the failure of one etcd member makes etcd unavailable: the setting `etcd` names {members}, not three"
+                "etcd would be unavailable if one member failed: the `etcd` setting lists {members}, but at least three are needed"
             ));
         }
         if !fenced && !guarded {
@@ -126,7 +132,7 @@ impl Failover {
     }
 }
 
-/// Whether a stock guard of woodward is among the services of a tree: it refuses what comes with an old token.
+/// Returns whether the tree runs `woodward guard`, which rejects requests that have an old fencing token.
 pub fn guarded(plan: &Plan) -> bool {
     let guards = |command: &Vec<String>| {
         let program = command.first().map(|program| program.rsplit('/').next().unwrap_or(program));

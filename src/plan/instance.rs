@@ -1,4 +1,5 @@
-//! Instances of a template: `${arg.name}` replaced by what `start PATH --arg name=value` gives.
+//! Creates instances of a template, replacing each `${arg.name}` with the value from
+//! `start PATH --arg name=value`.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -10,11 +11,11 @@ use crate::diagnostic::{encoding, nearest};
 
 const OPEN: &str = "${arg.";
 
-/// The plan of one instance. Errors say which argument is missing or unknown.
+/// Returns the plan of one instance of a template. The error names the missing or unknown argument.
 pub fn instantiate(template: &WorkerPlan, args: &[(String, String)]) -> Result<WorkerPlan, String> {
     let mut plan = template.clone();
     if plan.task {
-        // It asks for them by name.
+        // A task looks its arguments up by name.
         plan.environment = Arc::new(args.to_vec());
         return Ok(plan);
     }
@@ -62,7 +63,7 @@ fn filled(
     out + rest
 }
 
-/// Every string of a plan that may hold an argument.
+/// Calls `fill` on every string in a plan that may contain an argument.
 pub(crate) fn texts(plan: &mut WorkerPlan, fill: &mut impl FnMut(&mut String)) {
     let path = |path: &mut PathBuf, fill: &mut dyn FnMut(&mut String)| {
         let mut text = encoding::from_path(path);

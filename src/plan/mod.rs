@@ -1,4 +1,5 @@
-//! The plan: a tree file fully read, checked and expanded. An immutable value; nothing in it still needs the file.
+//! The plan: a tree file after it has been read, checked and expanded. A plan is immutable and does not refer
+//! back to the file.
 
 pub mod accounts;
 pub mod background;
@@ -30,33 +31,34 @@ pub use resources::Resources;
 pub use sandbox::Sandbox;
 pub use sockets::{Address, Listen};
 
-/// One tree, ready to be run, simulated or printed.
+/// A tree that is ready to be run, simulated or printed.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// What the engine is told.
+    /// The specification that the engine supervises.
     pub tree: spec::Tree,
-    /// What its [`woodward_engine::Key`]s mean: `workers[key]`. A template is a worker too.
+    /// The services, indexed by [`woodward_engine::Key`]. Templates are included.
     pub workers: Vec<WorkerPlan>,
-    /// Supervisors, the root first, each before its children.
+    /// The supervisors, starting with the root. Each comes before its children.
     pub supervisors: Vec<SupervisorPlan>,
-    /// Children that are not planned, with the reason.
+    /// The children that are in the file but not in the tree, each with the reason.
     pub left_out: Vec<LeftOut>,
-    /// It is a group of a cluster: it runs where the cluster says. Never of a subtree alone.
+    /// The failover settings, if the tree is a failover group that woodward's cluster places on a node. Never
+    /// set for a subtree that runs alone.
     pub failover: Option<Failover>,
-    /// The same where Pacemaker places the tree: it runs like any other one here.
+    /// The failover settings, if Pacemaker places the tree. woodward then runs it like any other tree.
     pub pacemaker: Option<Failover>,
-    /// Run before another version of the tree is applied to what runs; each must succeed.
+    /// The commands that run before a new version of the tree is applied. Each must succeed.
     pub before_apply: Vec<Vec<String>>,
-    /// Secrets of the environment that it was made with: never to be shown.
+    /// The secret values in the environment that the plan was read with. They must never be shown.
     pub secrets: Vec<String>,
-    /// Only the subtree at this path is planned; `None`: the whole tree.
+    /// The path of the subtree that the plan is restricted to, or `None` for the whole tree.
     pub at: Option<String>,
-    /// Changes with the text of any of its files; 0: it has none.
+    /// A hash of the text of all the tree's files, or 0 if it has no files.
     pub version: u64,
 }
 
 impl Plan {
-    /// Ties the workers to the keeper if the whole is a group of a cluster.
+    /// Sets [`WorkerPlan::bound`] for every service, according to whether the tree is a failover group.
     pub(crate) fn bind(&mut self) {
         let bound = match &self.failover {
             None => Bound::No,
@@ -65,177 +67,183 @@ impl Plan {
         };
         for worker in &mut self.workers {
             worker.bound = match bound {
-                // A container has a namespace of its own, and `contain` sees to it that it dies with the keeper.
+                // A container has its own PID namespace, and `contain` makes sure that it dies with the
+                // keeper.
                 Bound::Namespace if worker.container.is_some() => Bound::Keeper,
                 _ => bound,
             };
         }
     }
 
-    /// What tells it from all other plans that run on a host: the tree's id, or the path of the subtree.
+    /// Returns the name that identifies this plan on a host: the tree's ID, or the path of the subtree.
     pub fn name(&self) -> &str {
         self.at.as_deref().unwrap_or(&self.tree.id)
     }
 }
 
-/// What is said of a supervisor besides its engine spec.
+/// The properties of a supervisor that the engine does not need.
 #[derive(Clone, Debug)]
 pub struct SupervisorPlan {
-    /// Full path.
+    /// The full path.
     pub path: String,
-    /// Free text.
+    /// The `description` from the tree file.
     pub description: Option<String>,
 }
 
-/// A child of the file that is not planned.
+/// A child that is in the file but not in the tree.
 #[derive(Clone, Debug)]
 pub struct LeftOut {
-    /// Full path it would have had.
+    /// The full path that the child would have had.
     pub path: String,
-    /// `cdb = "xml"` or `enabled = false`.
+    /// The condition that excludes it, such as `cdb = "xml"` or `enabled = false`.
     pub reason: String,
 }
 
-/// Everything needed to run one worker. Variables, inheritance and environment files are resolved.
+/// Everything that is needed to run one service. Variables, inheritance and environment files are already
+/// resolved.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct WorkerPlan {
-    /// Full path; of a template the supervisor's path and the template's id.
+    /// The full path. For a template, it is the supervisor's path followed by the template's ID.
     pub path: String,
-    /// Free text.
+    /// The `description` from the tree file.
     pub description: Option<String>,
-    /// A one-shot.
+    /// Whether the service is a one-shot.
     pub oneshot: bool,
-    /// A task of the program that embeds woodward: it has no process and no command. Never in a tree file.
+    /// Whether this is a task inside a program that embeds woodward. A task has no process and no command,
+    /// and cannot be defined in a tree file.
     pub task: bool,
-    /// A service of systemd, which `command` stands for: `tree/unit.rs`.
+    /// The systemd unit that this service controls. `command` is then a proxy for the unit; see
+    /// `tree/unit.rs`.
     pub unit: Option<String>,
-    /// It runs in a container, which `command` stands for: [`container`].
+    /// The container that the service runs in. `command` is then the wrapper that runs it; see [`container`].
     pub container: Option<Arc<container::Container>>,
-    /// Program and arguments. In a template, `${arg.name}` is still in it.
+    /// The program and its arguments. In a template, they still contain `${arg.name}`.
     pub command: Vec<String>,
-    /// For every start of this run of the tree but the first.
+    /// The command for every start after the first one in this run of the tree.
     pub command_on_restart: Option<Vec<String>>,
-    /// Who it runs as, and with what.
+    /// The user, groups and process attributes.
     pub identity: Identity,
-    /// `None`: woodward's own.
+    /// The working directory, or `None` for that of woodward.
     pub working_directory: Option<PathBuf>,
-    /// Made before each start, owned by the user.
+    /// The directories that are created before each start, owned by the service's user.
     pub directories: Vec<PathBuf>,
-    /// Standard input.
+    /// The source of standard input.
     pub stdin: Stdin,
-    /// The whole environment, woodward's own already mixed in as `pass_environment` says, sorted by name. Workers with
-    /// the same environment share it.
+    /// The complete environment, sorted by name, including the variables that `pass_environment` selects.
+    /// Services with equal environments share one allocation.
     pub environment: Arc<Vec<(String, String)>>,
-    /// Commands before the start; each must succeed.
+    /// The commands that run before the start. Each must succeed.
     pub before_start: Vec<Vec<String>>,
-    /// Commands after readiness; each must succeed.
+    /// The commands that run once the service is ready. Each must succeed.
     pub after_ready: Vec<Vec<String>>,
-    /// Commands after the end; failures are reported.
+    /// The commands that run after the service has exited. Their failures are only reported.
     pub after_stop: Vec<Vec<String>>,
-    /// Where its output goes.
+    /// The destination of the service's output.
     pub output: Output,
-    /// Its standard error has a pipe of its own, so that each line is known to be of the one or the other.
+    /// Whether standard error has its own pipe, so that each line can be attributed to its stream.
     pub separate_errors: bool,
-    /// How its log file looks, if `output` is one.
+    /// The ownership and format of the log file, if `output` is a file.
     pub log_file: LogFile,
-    /// Lines beyond this are dropped and counted.
+    /// The rate limit for output. Excess lines are dropped and counted.
     pub log_rate_limit: Option<RateLimit>,
-    /// The readiness condition; its times are the engine's.
+    /// The readiness probe. Its timeouts are in the engine's specification.
     pub ready: Option<Probe>,
-    /// What it may use of the machine.
+    /// The cgroup resource limits.
     pub resources: Resources,
-    /// What it may do.
+    /// The sandbox restrictions.
     pub sandbox: Sandbox,
-    /// Sockets it is given, in the order of its descriptors.
+    /// The listening sockets that the service receives, in the order of their file descriptors.
     pub listen: Vec<Listen>,
-    /// Its process is started when somebody connects.
+    /// Whether the process is started only when a client connects.
     pub lazy: bool,
-    /// With `lazy`: ends besides exit 0 after which it waits for somebody again.
+    /// For a `lazy` service, the exit statuses other than 0 after which it waits for the next connection.
     pub calm_ends: Vec<spec::Status>,
-    /// How it is asked to stop.
+    /// How the service is stopped.
     pub stop: Stop,
-    /// What is asked while it runs.
+    /// The health check.
     pub health: Option<Health>,
-    /// Its own reload.
+    /// How `woodward reload` makes the service reread its configuration.
     pub reload: Option<Reload>,
-    /// The names (never the values) of variables that came from an `environment_file`.
+    /// The names, never the values, of the variables that came from an `environment_file`.
     pub secret_names: Vec<String>,
-    /// The files they came from, or would come from if they were there, in the order in which they are read.
+    /// The environment files in the order in which they are read, including optional ones that do not exist.
     pub environment_files: Vec<EnvironmentFile>,
-    /// What of woodward's own environment is passed on; already in `environment`.
+    /// Which of woodward's own variables are passed on. They are already included in `environment`.
     pub passes: Passes,
-    /// Whether its life depends on the keeper's.
+    /// Whether the service is killed when the keeper dies.
     pub bound: Bound,
 }
 
 impl WorkerPlan {
-    /// Whether what it writes goes the same way.
+    /// Returns whether both plans handle their output in the same way.
     pub fn writes_like(&self, other: &WorkerPlan) -> bool {
         let way = |plan: &WorkerPlan| (plan.separate_errors, plan.log_rate_limit);
         (&self.output, &self.log_file) == (&other.output, &other.log_file) && way(self) == way(other)
     }
 }
 
-/// Whether a process outlives the keeper.
+/// Whether a service's processes are killed when the keeper dies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Bound {
-    /// It does: its right to run has no end.
+    /// The service outlives the keeper and needs no lease.
     #[default]
     No,
-    /// Of a failover group: it is started only while the right of the group stands, and the kernel kills it when the
-    /// keeper dies.
+    /// The service belongs to a failover group. It starts only while the group's lease is valid, and the
+    /// kernel kills it when the keeper dies.
     Keeper,
-    /// And so does everything it has started, wherever that has gone (`isolate = "pid"`).
+    /// Like `Keeper`, and all of its descendants are killed too, even detached ones (`isolate = "pid"`).
     Namespace,
 }
 
-/// A file with variables.
+/// An environment file of a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EnvironmentFile {
-    /// Where it lies, or will lie.
+    /// The path of the file, which need not exist yet.
     pub path: PathBuf,
-    /// It may be missing.
+    /// Whether the file is optional.
     pub may_miss: bool,
-    /// It was there when the tree was read.
+    /// Whether the file existed when the tree was read.
     pub there: bool,
-    /// Everybody who reads such files reads the same: no escapes, no expansions.
+    /// Whether the file has no escapes or expansions, so that every parser of such files reads the same
+    /// values.
     pub plain: bool,
-    /// Names in it to which an `environment` gives another value.
+    /// The variables in the file that an `environment` table overrides with a different value.
     pub overridden: Vec<String>,
 }
 
-/// Which of woodward's own variables a service is given.
+/// Which of woodward's own environment variables a service receives.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Passes {
-    /// All.
+    /// All variables.
     #[default]
     All,
-    /// None of them.
+    /// No variables.
     None,
-    /// These.
+    /// Only the named variables.
     Names(Vec<String>),
 }
 
-/// What a process is given before it executes. Limits of its control group are in [`Resources`].
+/// The credentials and attributes that are set on a process before it executes. The cgroup limits are in
+/// [`Resources`].
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Identity {
-    /// Name or number.
+    /// The user, as a name or UID.
     pub user: Option<String>,
-    /// Name or number; default: the user's.
+    /// The group, as a name or GID. The default is the user's primary group.
     pub group: Option<String>,
-    /// Names or numbers.
+    /// The supplementary groups, as names or GIDs.
     pub supplementary_groups: Vec<String>,
-    /// File mode creation mask.
+    /// The file mode creation mask.
     pub umask: Option<u32>,
-    /// -20 to 19.
+    /// The nice value, from -20 to 19.
     pub nice: Option<i32>,
-    /// -1000 to 1000.
+    /// The OOM score adjustment, from -1000 to 1000.
     pub oom_score_adjust: Option<i32>,
-    /// `setrlimit(2)`: soft and hard; `u64::MAX` is infinity.
+    /// The `setrlimit(2)` limits as (resource, soft, hard). `u64::MAX` means no limit.
     pub limits: Vec<(Resource, u64, u64)>,
 }
 
-/// Resources of `setrlimit(2)`.
+/// A resource that `setrlimit(2)` can limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[allow(missing_docs, reason = "the names are those of the manual page")]
 pub enum Resource {
@@ -263,59 +271,59 @@ pub enum Stdin {
     /// `/dev/null`.
     #[default]
     Null,
-    /// A pipe that never ends.
+    /// A pipe that stays open, so that the service never reads end-of-file.
     Open,
-    /// woodward's own.
+    /// The standard input of woodward.
     Inherit,
 }
 
-/// Where the output of a service goes.
+/// The destination of a service's output.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum Output {
-    /// The journal if there is one, else woodward's own standard error.
+    /// The systemd journal if it is available, and otherwise woodward's standard error.
     #[default]
     Auto,
-    /// The journal.
+    /// The systemd journal.
     Journal,
-    /// woodward's own standard output, the path in front.
+    /// The standard output of woodward, with the service's path before each line.
     Inherit,
-    /// Nowhere, and not captured.
+    /// The output is discarded without being captured.
     Null,
-    /// A file with rotation.
+    /// A log file, optionally rotated.
     File {
-        /// Path of the file.
+        /// The path of the file.
         file: PathBuf,
-        /// Bytes after which it is rotated; `None`: never.
+        /// The size in bytes at which the file is rotated, or `None` to never rotate it.
         max_size: Option<u64>,
-        /// Old files kept.
+        /// The number of rotated files to keep.
         keep: u32,
     },
 }
 
-/// Who may read the log file of a service, and what stands in front of each line.
+/// The ownership, permissions and line prefix of a service's log file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogFile {
-    /// Whose file; `None`: woodward's own user's.
+    /// The owner of the file. The default is the user that woodward runs as.
     pub user: Option<String>,
-    /// Its group; `None`: that of the service.
+    /// The group of the file. The default is the service's group.
     pub group: Option<String>,
-    /// Its mode; `None`: 0640.
+    /// The mode of the file. The default is 0640.
     pub mode: Option<u32>,
-    /// In front of each line.
+    /// The prefix of each line.
     pub stamp: Stamp,
 }
 
-/// What stands in front of each line of a log file.
+/// The prefix of each line in a log file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Stamp {
-    /// Nothing.
+    /// No prefix.
     #[default]
     None,
-    /// When it was written: RFC 3339 with milliseconds and offset.
+    /// The time at which the line was written, in RFC 3339 with milliseconds and UTC offset.
     Time,
-    /// `stdout` or `stderr`.
+    /// The name of the stream: `stdout` or `stderr`.
     Stream,
-    /// First the one, then the other.
+    /// The time, followed by the stream.
     Both,
 }
 
@@ -330,56 +338,56 @@ impl Stamp {
         }
     }
 
-    /// Whether it says which of the two a line is of.
+    /// Returns whether the prefix includes the name of the stream.
     pub fn has_stream(self) -> bool {
         matches!(self, Stamp::Stream | Stamp::Both)
     }
 }
 
-/// A rate limit on lines.
+/// A limit on the rate of output lines.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct RateLimit {
-    /// So many lines ...
+    /// The number of lines allowed per interval.
     pub lines: u32,
-    /// ... in this time.
+    /// The length of the interval.
     pub per: Duration,
 }
 
-/// A readiness condition.
+/// A probe that tests whether a service is ready or healthy.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Probe {
-    /// `READY=1` on `NOTIFY_SOCKET`.
+    /// The service sends `READY=1` to `NOTIFY_SOCKET`.
     Notify,
-    /// A newline on this descriptor.
+    /// The service writes a newline to this file descriptor.
     Fd(i32),
-    /// A TCP connection is accepted: `host:port`.
+    /// A TCP connection to this `host:port` is accepted.
     Tcp(String),
     /// A connection to this unix socket is accepted.
     Unix(PathBuf),
-    /// An HTTP GET answers 2xx, 3xx or exactly `status`.
+    /// An HTTP GET returns `status`, or any 2xx or 3xx status if none is given.
     Http {
-        /// `http://host:port/path`.
+        /// The URL, of the form `http://host:port/path`.
         url: String,
-        /// The one status wanted.
+        /// The required status code.
         status: Option<u16>,
     },
-    /// A command ends with 0.
+    /// This command exits with status 0.
     Exec(Vec<String>),
     /// A line of output contains this text.
     Log(String),
-    /// A file was written after the start.
+    /// A file has been written since the service started.
     File {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// And contains this.
+        /// Text that the file must also contain.
         contains: Option<String>,
     },
-    /// A CORBA object is there: `corbaloc::host:port/key`.
+    /// The CORBA object at this `corbaloc::host:port/key` exists.
     Corbaloc(String),
 }
 
 impl Probe {
-    /// It can be asked again with the same answer, as long as nothing has changed.
+    /// Returns whether the probe can be repeated, giving the same result as long as nothing changes.
     pub fn repeats(&self) -> bool {
         match self {
             Probe::Tcp(_) | Probe::Unix(_) | Probe::Http { .. } | Probe::Exec(_) | Probe::Corbaloc(_) => true,
@@ -388,54 +396,54 @@ impl Probe {
     }
 }
 
-/// Checks of a service that is ready.
+/// The health check of a service, which runs once the service is ready.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Health {
-    /// What is asked.
+    /// The test to perform.
     pub check: Check,
-    /// From the beginning of one check to that of the next; not for a watchdog.
+    /// The interval from the start of one check to the start of the next. A watchdog does not use it.
     pub every: Duration,
-    /// For one check.
+    /// The timeout of one check.
     pub timeout: Duration,
-    /// So many failures in a row: it hangs.
+    /// The number of consecutive failures after which the service is unhealthy.
     pub misses: u32,
-    /// From readiness to the first check.
+    /// The delay between readiness and the first check.
     pub start_after: Duration,
 }
 
-/// What a check asks.
+/// The test that a health check performs.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Check {
-    /// A condition that can be asked again and again.
+    /// A repeatable probe succeeds.
     Probe(Probe),
-    /// A file was written lately.
+    /// A file has been written recently.
     Fresh {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// Its last write is at most so long ago.
+        /// The maximum time since the last write.
         max_age: Duration,
     },
-    /// Nothing: the service says `WATCHDOG=1` at least this often.
+    /// The service sends `WATCHDOG=1` at least this often. woodward does not probe it.
     Watchdog(Duration),
 }
 
-/// The reload of a service.
+/// How to make a service reread its configuration.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reload {
-    /// This signal to the main process.
+    /// Send this signal to the main process.
     Signal(i32),
-    /// This command.
+    /// Run this command.
     Command(Vec<String>),
 }
 
-/// How a service is asked to stop.
+/// How a service is stopped.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Stop {
-    /// First this command; whoever is left when it returns gets the signal.
+    /// A command to run first. The signal is sent if processes remain when it exits.
     pub command: Option<Vec<String>>,
-    /// Number of the signal.
+    /// The number of the stop signal.
     pub signal: i32,
-    /// Who gets it.
+    /// Which processes receive the signal.
     pub kill: KillMode,
 }
 
@@ -445,14 +453,14 @@ impl Default for Stop {
     }
 }
 
-/// Who gets the stop signal, and who is waited for.
+/// Which processes receive the stop signal and SIGKILL, and which ones are waited for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum KillMode {
-    /// The signal to the main process, SIGKILL later to all.
+    /// The stop signal goes to the main process, and SIGKILL later goes to all processes.
     #[default]
     Mixed,
-    /// Both to all.
+    /// Both signals go to all processes.
     Group,
-    /// Both to the main process only; the others are never waited for.
+    /// Both signals go only to the main process. Other processes are never waited for.
     Process,
 }

@@ -1,4 +1,5 @@
-//! What follows from a plan without running it: waves, what each crash drags along, how long a stop may take.
+//! Derives properties of a plan without running it: the start order, which children restart together, and how
+//! long starting and stopping can take.
 
 use std::time::Duration;
 
@@ -6,13 +7,13 @@ use woodward_engine::spec::{Child, Children, Kind, Order, Shutdown, Supervisor, 
 
 use super::Plan;
 
-/// The children of a supervisor, as a list; a template counts as one.
+/// Returns the children of a supervisor. A template counts as one child.
 pub fn children(supervisor: &Supervisor) -> &[Child] {
     supervisor.list()
 }
 
-/// The wave in which each child starts, from 1: its place in the list, or by dependencies one more than the last of
-/// those it is after.
+/// Returns the start wave of each child, counting from 1. In listed order, it is the child's position. In
+/// dependency order, it is one more than the latest wave of the child's dependencies.
 pub fn waves(supervisor: &Supervisor) -> Vec<usize> {
     let children = children(supervisor);
     if supervisor.order == Order::Listed {
@@ -26,18 +27,20 @@ pub fn waves(supervisor: &Supervisor) -> Vec<usize> {
     waves
 }
 
-/// Which children a crash of each one restarts, itself included, in start order.
+/// Returns, for each child, the indexes of the children that restart when it crashes. They are in start order
+/// and include the child itself.
 pub fn groups(supervisor: &Supervisor) -> Vec<Vec<usize>> {
     let after = after(supervisor.list());
     (0..after.len()).map(restart_groups(supervisor.strategy, supervisor.order, &after)).collect()
 }
 
-/// Whether some of the children are after each other in a circle.
+/// Returns whether the children's `after` keys form a cycle.
 pub fn is_cyclic(children: &[Child]) -> bool {
     in_start_order(&after(children)).len() < children.len()
 }
 
-/// The chain of children that takes longest to stop, in stop order, each with its time; `None`: no limit.
+/// Returns the chain of children that takes longest to stop, in stop order. Each index comes with that
+/// child's stop time, which is `None` if it is unlimited.
 pub fn slowest_stop(supervisor: &Supervisor) -> Vec<(usize, Option<Duration>)> {
     let children = children(supervisor);
     let times: Vec<Option<Duration>> = children.iter().map(stop_time).collect();
@@ -45,7 +48,7 @@ pub fn slowest_stop(supervisor: &Supervisor) -> Vec<(usize, Option<Duration>)> {
         return (0..children.len()).rev().map(|at| (at, times[at])).collect();
     }
     let before = after(children);
-    // Up to each child, and the one before it on that way.
+    // For each child, the total time of the longest chain that ends in it, and its predecessor in that chain.
     let mut longest: Vec<(Duration, Option<usize>)> = vec![(Duration::ZERO, None); children.len()];
     let far = |time: Option<Duration>| time.unwrap_or(Duration::from_secs(u32::MAX.into()));
     for at in in_start_order(&before) {
@@ -57,7 +60,7 @@ pub fn slowest_stop(supervisor: &Supervisor) -> Vec<(usize, Option<Duration>)> {
     std::iter::successors(last, |at| longest[*at].1).map(|at| (at, times[at])).collect()
 }
 
-/// How long a child may take to stop; `None`: no limit.
+/// Returns how long a child may take to stop, or `None` if there is no limit.
 fn stop_time(child: &Child) -> Option<Duration> {
     let own = match child.shutdown {
         Shutdown::BrutalKill => return Some(Duration::ZERO),
@@ -73,12 +76,13 @@ fn stop_time(child: &Child) -> Option<Duration> {
     }
 }
 
-/// The sum of a chain; `None`: no limit.
+/// Returns the total time of a chain from [`slowest_stop`], or `None` if there is no limit.
 pub fn total(chain: &[(usize, Option<Duration>)]) -> Option<Duration> {
     chain.iter().try_fold(Duration::ZERO, |sum, (_, time)| time.map(|time| sum.saturating_add(time)))
 }
 
-/// The time a plan allows for stopping everything, rounded up to seconds; `None`: no limit.
+/// Returns the longest time that the tree may take to stop, rounded up to seconds, or `None` if there is no
+/// limit.
 pub fn longest_stop(plan: &Plan) -> Option<Duration> {
     let below = total(&slowest_stop(&plan.tree.root));
     let time = match (plan.tree.shutdown, below) {
@@ -88,7 +92,8 @@ pub fn longest_stop(plan: &Plan) -> Option<Duration> {
     Some(Duration::from_secs(time.as_secs() + u64::from(time.subsec_nanos() > 0)))
 }
 
-/// The time a plan allows until everything is ready, if each start succeeds; `None`: no limit.
+/// Returns the longest time that the tree may take to become ready if every start succeeds, or `None` if
+/// there is no limit.
 pub fn longest_start(plan: &Plan) -> Option<Duration> {
     start_time(&plan.tree.root)
 }
@@ -115,7 +120,8 @@ fn start_time(supervisor: &Supervisor) -> Option<Duration> {
     Some(done.into_iter().max().unwrap_or_default())
 }
 
-/// Every child behind those it is after. There are no cycles in a plan.
+/// Sorts the children topologically, so that each comes after its dependencies. Children in or after a cycle
+/// are omitted, but a valid plan has no cycles.
 fn in_start_order(before: &[Vec<usize>]) -> Vec<usize> {
     let mut left: Vec<usize> = before.iter().map(Vec::len).collect();
     let mut behind = vec![Vec::new(); before.len()];

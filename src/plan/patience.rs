@@ -1,30 +1,32 @@
-//! How long a supervisor puts up with a child that keeps crashing: a figure that follows from limit and back-off.
+//! Calculates how long a child can keep crashing before it exceeds its restart limit, given its backoff.
 
 use std::time::Duration;
 
 use woodward_engine::spec::{self, Backoff, Kind, Restart};
 
-/// The figures of one child.
+/// How much crashing a child's restart limit tolerates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Patience {
-    /// A child that crashes as soon as it is started: so long after its first crash its limit is exceeded.
+    /// The time from the first crash until the limit is exceeded, if the child crashes immediately after
+    /// every start.
     pub gives_up_after: Duration,
-    /// Crashes that are further apart than this never exceed it.
+    /// The interval between crashes above which the limit is never exceeded.
     pub slowest: Duration,
-    /// More restarts than this ...
+    /// The number of restarts that the limit allows within `period`.
     pub intensity: u32,
-    /// ... within this time.
+    /// The time window of the limit.
     pub period: Duration,
 }
 
 impl Patience {
-    /// Delays alone spread the crashes wider than the window.
+    /// Returns whether the limit can never be exceeded, because the backoff alone spreads the crashes over
+    /// more than `period`.
     pub fn never(&self) -> bool {
         self.gives_up_after > self.period + Duration::from_secs(1)
     }
 }
 
-/// The patience with a child under its supervisor; `None`: it is never restarted.
+/// Returns the crash tolerance of `child` under `supervisor`, or `None` if the child is never restarted.
 pub fn of(supervisor: &spec::Supervisor, child: &spec::Child) -> Option<Patience> {
     if child.restart == Restart::Temporary {
         return None;
@@ -38,7 +40,7 @@ pub fn of(supervisor: &spec::Supervisor, child: &spec::Child) -> Option<Patience
     Some(Patience { gives_up_after, slowest: period / intensity.max(1), intensity, period })
 }
 
-/// The sum of the delays before so many restarts, without jitter.
+/// Returns the sum of the backoff delays before the given number of restarts, without jitter.
 fn delays(backoff: &Backoff, restarts: u32) -> Duration {
     let mut left = restarts.saturating_sub(backoff.immediate);
     let mut delay = backoff.first.min(backoff.max);

@@ -1,4 +1,4 @@
-//! Where a program lies, for whoever is to execute it.
+//! Searches `PATH` for a program on behalf of the user who will execute it.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -10,29 +10,30 @@ use super::accounts;
 use crate::diagnostic::encoding;
 use crate::input::hang;
 
-/// Searched when the environment has no `PATH`.
+/// The search path that is used when the environment has no `PATH`.
 pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// Who executes it.
+/// The user who will execute a program.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Executor {
-    /// Number of the user.
+    /// The user ID.
     pub uid: u32,
-    /// Numbers of all groups.
+    /// The IDs of all the user's groups.
     pub groups: Vec<u32>,
 }
 
-/// Why there is no program.
+/// Why a search found no program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Missing {
-    /// There is nothing of this name.
+    /// No file has this name.
     Unknown,
-    /// There is, but it may not be executed.
+    /// A file has this name, but it is not executable.
     Refused,
 }
 
 impl Executor {
-    /// The user of an identity, if there is such a user here; `None`: woodward's own.
+    /// Looks up the user of an identity. Returns `None` if the identity has no user or the user does not
+    /// exist on this host.
     pub fn of(identity: &Identity) -> Option<Executor> {
         let text = identity.user.as_deref()?;
         let number: Option<u32> = text.parse().ok();
@@ -46,7 +47,7 @@ impl Executor {
         self.uid == 0 || self.may(directory, 0o2)
     }
 
-    /// `permission` is the bit for others: 1 to execute, 2 to write.
+    /// Returns whether the mode bits grant `permission` to this user: 1 to execute, 2 to write.
     fn may(&self, file: &FileStat, permission: u32) -> bool {
         let bit = match file {
             _ if self.uid == 0 => 0o111,
@@ -57,15 +58,16 @@ impl Executor {
         file.st_mode & (bit * permission) != 0
     }
 
-    /// It may enter every directory above a file, and execute the file. Access lists are not looked at.
+    /// Returns whether this user may enter every directory above `file` and execute it. ACLs are ignored.
     fn reaches(&self, file: &Path, stat: Stat) -> bool {
         let Ok(file) = fs::canonicalize(file) else { return false };
         file.ancestors().all(|part| stat(part).is_ok_and(|part| self.may(&part, 0o1)))
     }
 }
 
-/// The first file of this name in the directories of `path` that the executor may execute; `None`: whoever asks. Of what
-/// only others may execute the first is taken if there is nothing else: the kernel knows better.
+/// Returns the first file called `name` in the directories of `path` that the user `by` may execute. If `by`
+/// is `None`, any executable file matches. If only other users may execute the matching files, the first one
+/// is returned anyway, because the kernel has the final say.
 pub fn search(name: &str, path: &str, base: &Path, by: Option<&Executor>) -> Result<PathBuf, Missing> {
     search_with(name, path, base, by, hang::stat).unwrap_or(Err(Missing::Unknown))
 }

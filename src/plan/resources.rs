@@ -1,7 +1,8 @@
-//! What a service may use of the machine, and what this host can do about it.
+//! The resource limits of a service, and this host's support for them.
 //!
-//! Limits belong to control groups. Where a *controller* is, depends on the host: in the one hierarchy of version 2, in
-//! a hierarchy of its own (version 1), or nowhere. What cannot be honoured is said by `check`, with what holds instead.
+//! The limits are enforced by cgroup controllers. Depending on the host, a controller is in the unified
+//! cgroup v2 hierarchy, in its own cgroup v1 hierarchy, or unavailable. `check` reports each limit that
+//! cannot be enforced, and what applies instead.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,24 +11,24 @@ use std::sync::OnceLock;
 use super::{Resource, WorkerPlan};
 use crate::diagnostic::quantities;
 
-/// Limits of a control group; `None`: none.
+/// The cgroup limits of a service. `None` means no limit.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Resources {
-    /// Bytes; beyond them the kernel kills.
+    /// The memory limit in bytes, above which the kernel kills processes.
     pub memory_max: Option<u64>,
-    /// Bytes; beyond them it is slowed down.
+    /// The memory limit in bytes, above which the service is throttled.
     pub memory_high: Option<u64>,
-    /// 1 to 10000, 100 is what everybody has.
+    /// The relative CPU weight, from 1 to 10000. The default is 100.
     pub cpu_weight: Option<u64>,
-    /// Percent of one processor.
+    /// The CPU time limit, in percent of one CPU.
     pub cpu_quota: Option<u64>,
-    /// Processes and threads.
+    /// The maximum number of processes and threads.
     pub tasks_max: Option<u64>,
-    /// 1 to 10000, 100 is what everybody has.
+    /// The relative I/O weight, from 1 to 10000. The default is 100.
     pub io_weight: Option<u64>,
 }
 
-/// What limits are made of.
+/// A cgroup controller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the kernel's names")]
 pub enum Controller {
@@ -37,23 +38,23 @@ pub enum Controller {
     Io,
 }
 
-/// A limit, by its key in a tree file.
+/// One kind of resource limit, and how it maps to cgroup files.
 #[derive(Debug)]
 pub struct Limit {
-    /// The key.
+    /// The key in a tree file.
     pub key: &'static str,
-    /// What holds it.
+    /// The controller that enforces the limit.
     pub controller: Controller,
-    /// The file of a control group it is written to, in version 2; where there are several, the first that is there.
+    /// The cgroup v2 files that can set the limit. The first one that exists is used.
     pub v2: &'static [&'static str],
-    /// The same in version 1.
+    /// The cgroup v1 files that can set the limit. The first one that exists is used.
     pub v1: &'static [&'static str],
-    /// What a host that lacks them would need.
+    /// Advice that is appended to the warning on a host that lacks these files.
     pub(crate) needs: &'static str,
 }
 
-/// All limits, in the order of [`Resources`]. A controller may be there without some of its files: weights of disks need BFQ or iocost, quotas a kernel
-/// that was built with them.
+/// All limits, in the order of the fields of [`Resources`]. A controller may lack some of its files: I/O
+/// weights need BFQ or iocost, and CPU quotas need a kernel that was built with them.
 pub static LIMITS: [Limit; 6] = {
     const fn limit(
         key: &'static str,
@@ -83,13 +84,13 @@ pub static LIMITS: [Limit; 6] = {
 };
 
 impl Limit {
-    /// Its file in this directory.
+    /// Returns the name of the file that sets this limit in the cgroup `dir`, if there is one.
     pub fn file(&self, dir: &Path) -> Option<&'static str> {
         let files = if dir.join("cgroup.controllers").exists() { self.v2 } else { self.v1 };
         files.iter().copied().find(|file| dir.join(file).exists())
     }
 
-    /// Has this host no file for it, although its controller is there?
+    /// Returns whether this host has the limit's controller but no file for the limit.
     pub(crate) fn is_missing(&self) -> bool {
         static MISSING: OnceLock<[bool; 6]> = OnceLock::new();
         let missing = MISSING.get_or_init(|| LIMITS.each_ref().map(Limit::look));
@@ -104,7 +105,8 @@ impl Limit {
         if self.file(dir).is_some() {
             return false;
         }
-        // The root of a hierarchy lacks most files, so a group below it is looked at; if there is none, one is made.
+        // The root of a hierarchy lacks most files, so inspect a child cgroup, and create one if there is
+        // none.
         let below = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
         if let Some(group) = below.filter(|path| path.is_dir()).find(|path| self.controller.is_in(path)) {
             return self.file(&group).is_none();
@@ -117,22 +119,22 @@ impl Limit {
     }
 }
 
-/// Where a controller is.
+/// Where a cgroup controller is available on this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Home {
-    /// In the hierarchy of version 2, in which this process may hand it down.
+    /// In the cgroup v2 hierarchy, where this process may enable it for child cgroups.
     V2,
-    /// In a hierarchy of its own: the directory of this process there.
+    /// In its own cgroup v1 hierarchy. The path is the cgroup of this process in that hierarchy.
     V1(PathBuf),
-    /// Nowhere.
+    /// The controller is not available to this process.
     Nowhere,
 }
 
 impl Controller {
-    /// All of them.
+    /// All controllers.
     pub const ALL: [Controller; 4] = [Controller::Memory, Controller::Cpu, Controller::Pids, Controller::Io];
 
-    /// Its name in version 2.
+    /// Returns the controller's name in cgroup v2.
     pub fn name(self) -> &'static str {
         match self {
             Controller::Memory => "memory",
@@ -142,12 +144,13 @@ impl Controller {
         }
     }
 
-    /// Its name in version 1.
+    /// Returns the controller's name in cgroup v1.
     fn old_name(self) -> &'static str {
         if self == Controller::Io { "blkio" } else { self.name() }
     }
 
-    /// Has this group it? Under version 1 all groups of its hierarchy do.
+    /// Returns whether the controller is available in the cgroup `group`. In cgroup v1, it is available in
+    /// every cgroup of its hierarchy.
     pub fn is_in(self, group: &Path) -> bool {
         match fs::read_to_string(group.join("cgroup.controllers")) {
             Ok(has) => has.split_whitespace().any(|name| name == self.name()),
@@ -155,23 +158,25 @@ impl Controller {
         }
     }
 
-    /// Where it is on this host.
+    /// Returns where the controller is available on this host.
     pub fn home(self) -> &'static Home {
         &self.place().0
     }
 
-    /// The same, with the directory of this process there.
+    /// Like [`Controller::home`], but also returns the directory of this process's cgroup in that hierarchy.
     fn place(self) -> &'static (Home, PathBuf) {
         static HOMES: OnceLock<[(Home, PathBuf); 4]> = OnceLock::new();
         &HOMES.get_or_init(|| Controller::ALL.map(look))[self as usize]
     }
 }
 
-/// Groups below the one that is woodward's, in which its own processes are while that hands controllers down: the kernel
-/// wants such a group to have none. The first is made by woodward, the second by systemd (`DelegateSubgroup=`).
+/// The names of the child cgroups that hold woodward's own processes. The kernel does not allow processes in
+/// a cgroup that enables controllers for its children. woodward creates the first one, and systemd creates
+/// the second (`DelegateSubgroup=`).
 pub const LEAVES: [&str; 2] = ["woodward.self", "woodward.main"];
 
-/// The group that is woodward's, of the one it is in.
+/// Returns the cgroup that woodward manages, given the cgroup that it runs in, by removing a final component
+/// from [`LEAVES`].
 pub fn without_leaf(group: &str) -> &str {
     let above = LEAVES.iter().find_map(|leaf| group.strip_suffix(leaf)?.strip_suffix('/'));
     above.map_or(group, |above| if above.is_empty() { "/" } else { above })
@@ -198,7 +203,7 @@ fn look(controller: Controller) -> (Home, PathBuf) {
         };
         if names.is_empty() {
             let Some(dir) = place(&|after| after.starts_with("cgroup2 ")) else { continue };
-            // A login shell's group lacks most controllers, but root may hand them down from further above.
+            // The cgroup of a login shell lacks most controllers, but root can enable them in its ancestors.
             let mut above = dir.ancestors().take_while(|dir| writable(&dir.join("cgroup.subtree_control")));
             if above.any(|dir| controller.is_in(dir)) {
                 return (Home::V2, dir);
@@ -217,7 +222,7 @@ fn look(controller: Controller) -> (Home, PathBuf) {
 }
 
 impl Resources {
-    /// A limit as a tree file has it; `None`: it is not given.
+    /// Returns the limit for `key` as it is written in a tree file, or `None` if it is not set.
     pub fn text(&self, key: &str) -> Option<String> {
         let number = |number: Option<u64>| number.map(|number| number.to_string());
         match key {
@@ -231,12 +236,12 @@ impl Resources {
         }
     }
 
-    /// Nothing is limited.
+    /// Returns whether no limit is set.
     pub fn is_none(&self) -> bool {
         *self == Resources::default()
     }
 
-    /// Those that are given.
+    /// Returns the limits that are set.
     pub fn given(&self) -> impl Iterator<Item = &'static Limit> {
         let values = [
             self.memory_max,
@@ -250,7 +255,8 @@ impl Resources {
     }
 }
 
-/// What of the limits of a process stands in for a limit that this host does not have: `setrlimit(2)`, soft and hard.
+/// Returns the `setrlimit(2)` limits, as (resource, soft, hard), that replace the cgroup limits which this
+/// host cannot enforce.
 pub fn substitutes(plan: &WorkerPlan) -> Vec<(Resource, u64, u64)> {
     let resources = &plan.resources;
     let free = |resource| !plan.identity.limits.iter().any(|(given, ..)| *given == resource);
@@ -269,7 +275,7 @@ pub fn substitutes(plan: &WorkerPlan) -> Vec<(Resource, u64, u64)> {
     limits
 }
 
-/// Limits by user do not hold for root.
+/// Returns whether the service has a `user` other than root. Per-user limits do not apply to root.
 pub(crate) fn has_a_user(plan: &WorkerPlan) -> bool {
     plan.identity.user.as_deref().is_some_and(|user| user != "root" && user != "0")
 }

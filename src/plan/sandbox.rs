@@ -1,23 +1,24 @@
-//! What a service may do: the sandbox keys, and `harden = "strict"`, which sets them all.
+//! The sandbox keys of a service, and `harden = "strict"`, which sets all of them.
 
 use std::path::PathBuf;
 
-/// Restrictions of a service; it begins with them, and so do its hooks, probes and its stop command.
+/// The sandbox restrictions of a service. They also apply to its hooks, probes and stop command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sandbox {
-    /// `execve` gives nobody more rights.
+    /// Whether `execve` is prevented from granting new privileges.
     pub no_new_privileges: bool,
-    /// All the capabilities there are for it, by number; `None`: as they are.
+    /// The only capabilities that the service may have, by number. `None` leaves the capabilities unchanged.
     pub capabilities: Option<Vec<u8>>,
-    /// `/tmp` and `/var/tmp` of its own, empty at each start.
+    /// Whether the service has its own `/tmp` and `/var/tmp`, which are empty at each start.
     pub private_tmp: bool,
-    /// It cannot write below these.
+    /// The paths below which the service cannot write.
     pub read_only_paths: Vec<PathBuf>,
-    /// `harden = "strict"`: everything read-only but these, few devices, nothing of the kernel's to be set.
+    /// With `harden = "strict"`, the only paths that stay writable. That mode also hides most devices and
+    /// protects the kernel's settings.
     pub strict: Option<Vec<PathBuf>>,
 }
 
-/// Names of capabilities; the place is the number.
+/// The names of the capabilities, indexed by number.
 pub const CAPABILITIES: &[&str] = &[
     "CAP_CHOWN",
     "CAP_DAC_OVERRIDE",
@@ -63,12 +64,12 @@ pub const CAPABILITIES: &[&str] = &[
 ];
 
 impl Sandbox {
-    /// Nothing is restricted.
+    /// Returns whether no restriction is set.
     pub fn is_none(&self) -> bool {
         *self == Sandbox::default()
     }
 
-    /// A mount namespace is the only way to it.
+    /// Returns whether the restrictions can only be enforced with a mount namespace.
     pub fn needs_mounts(&self) -> bool {
         self.private_tmp || self.strict.is_some()
     }

@@ -1,4 +1,4 @@
-//! `listen`: sockets that woodward opens and keeps, and gives to a service.
+//! Socket activation: the `listen` sockets that woodward opens, keeps open and passes to a service.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -6,48 +6,49 @@ use std::path::PathBuf;
 
 use super::Plan;
 
-/// Sockets of one service at most: a start takes sixteen descriptors with it, a few of them for other things.
+/// The maximum number of sockets per service. A start request carries at most 16 file descriptors, and some
+/// are needed for other purposes.
 pub const MAX_SOCKETS: usize = crate::input::limits::SOCKETS.max;
 
-/// Its name in version 0.1.
+/// The name of [`MAX_SOCKETS`] in version 0.1.
 #[doc(hidden)]
 pub use MAX_SOCKETS as MOST;
-/// Where a service finds its first one (sd_listen_fds).
+/// The file descriptor of a service's first socket. See sd_listen_fds(3).
 pub const FIRST: i32 = 3;
 
-/// One socket.
+/// A listening socket.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Listen {
-    /// Its name in `LISTEN_FDNAMES`.
+    /// The socket's name in `LISTEN_FDNAMES`.
     pub name: String,
-    /// What and where.
+    /// The socket's type and address.
     pub address: Address,
-    /// Mode of a unix socket's file.
+    /// The mode of a Unix socket's file.
     pub mode: u32,
-    /// Its owner; `None`: woodward.
+    /// The owner of a Unix socket's file. The default is the user that woodward runs as.
     pub user: Option<String>,
-    /// Its group.
+    /// The group of a Unix socket's file.
     pub group: Option<String>,
-    /// So many connections wait to be accepted.
+    /// The maximum number of connections that can wait to be accepted.
     pub backlog: i32,
 }
 
-/// What kind of socket, and where.
+/// The type and address of a socket.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Address {
-    /// TCP, `host:port`.
+    /// A TCP socket at `host:port`.
     Stream(String),
-    /// UDP, `host:port`.
+    /// A UDP socket at `host:port`.
     Datagram(String),
-    /// A stream socket of the file system.
+    /// A Unix stream socket at this path.
     Unix(PathBuf),
 }
 
 impl Listen {
-    /// What the name of a unix socket begins with.
+    /// The prefix of a Unix socket's [key](Listen::key).
     pub const UNIX: &str = "unix ";
 
-    /// What it is known by: the kind and the address, in one spelling.
+    /// Returns the string that identifies the socket: its type and its normalized address.
     pub fn key(&self) -> String {
         let one = |text: &str| Address::parse(text).map_or_else(|_| text.to_owned(), |a| a.to_string());
         match &self.address {
@@ -59,7 +60,7 @@ impl Listen {
 }
 
 impl Address {
-    /// `host:port` as an address: the host is an address, `localhost`, or `*` or nothing for all.
+    /// Parses `host:port`. The host must be an IP address, `localhost`, or `*` or empty for all addresses.
     pub fn parse(text: &str) -> Result<SocketAddr, String> {
         let (host, port) =
             text.rsplit_once(':').ok_or_else(|| format!("\"{text}\" is not of the form host:port"))?;
@@ -70,15 +71,15 @@ impl Address {
             ("" | "*", _) => Ipv6Addr::UNSPECIFIED.into(),
             ("localhost", _) => Ipv4Addr::LOCALHOST.into(),
             (_, Some(bare)) => {
-                bare.parse::<Ipv6Addr>().map_err(|_| format!("\"{host}\" is not an address"))?.into()
+                bare.parse::<Ipv6Addr>().map_err(|_| format!("\"{host}\" is not an IP address"))?.into()
             }
-            _ => host.parse::<Ipv4Addr>().map_err(|_| format!("\"{host}\" is not an address"))?.into(),
+            _ => host.parse::<Ipv4Addr>().map_err(|_| format!("\"{host}\" is not an IP address"))?.into(),
         };
         Ok(SocketAddr::new(ip, port))
     }
 }
 
-/// Two services of different trees on one address: the first such address with both paths.
+/// Returns the first socket address that both trees listen on, with the paths of the two services.
 pub fn shared<'p>(a: &'p Plan, b: &'p Plan) -> Option<(String, &'p str, &'p str)> {
     fn all(plan: &Plan) -> impl Iterator<Item = (String, &str)> {
         plan.workers.iter().flat_map(|w| w.listen.iter().map(|listen| (listen.key(), w.path.as_str())))

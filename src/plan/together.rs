@@ -1,5 +1,5 @@
-//! What holds between the trees of one node: those with `[failover]` have one rhythm, no address twice, and wishes about
-//! each other that can come true.
+//! Checks the failover groups of one node against each other. They must use the same timing profile, must not
+//! share a virtual IP address, and must have `with` and `apart` constraints that can be satisfied.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use super::Plan;
 use super::failover::Failover;
 use crate::diagnostic::durations;
 
-/// What contradicts itself among these trees, in words behind `cannot run: `.
+/// Returns a message for each conflict among these trees. Each message is meant to follow `cannot run: `.
 pub fn contradictions(plans: &[Plan]) -> Vec<String> {
     let groups: Vec<&Failover> = plans.iter().filter_map(|plan| plan.failover.as_ref()).collect();
     let mut wrong = Vec::new();
@@ -32,7 +32,7 @@ pub fn contradictions(plans: &[Plan]) -> Vec<String> {
     for (n, first) in groups.iter().enumerate() {
         let linked = linked(&groups, n);
         let together: Vec<&&Failover> = linked.iter().map(|at| &groups[*at]).collect();
-        // Each company is looked at once.
+        // Check each set of linked groups only once.
         if linked.first() != Some(&n) || linked.len() < 2 {
             continue;
         }
@@ -58,7 +58,8 @@ pub fn contradictions(plans: &[Plan]) -> Vec<String> {
     wrong
 }
 
-/// The groups that must share a node with the n-th, directly or not, in order.
+/// Returns the indexes of the groups that must share a node with group `n`, directly or indirectly, including
+/// `n`.
 fn linked(groups: &[&Failover], n: usize) -> BTreeSet<usize> {
     let mut linked = BTreeSet::from([n]);
     loop {

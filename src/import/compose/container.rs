@@ -1,4 +1,5 @@
-//! What a service says of its container: keys of the tree where it has them, options of the engine for all else.
+//! Converts the container settings of a Compose service. A setting becomes a key of the tree's `container`
+//! table where such a key exists, and otherwise an option for the container runtime.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +8,7 @@ use super::service::{links, volumes_from};
 use super::yaml::{Node as Yaml, Value};
 use crate::units::read::import::text::{Node, list, string, table};
 
-/// Keys with one value.
+/// The keys that have a single value, each with its `docker run` flag.
 const ONE: &[(&str, &str)] = &[
     ("cgroup_parent", "--cgroup-parent"),
     ("cpu_shares", "--cpu-shares"),
@@ -33,7 +34,7 @@ const ONE: &[(&str, &str)] = &[
     ("working_dir", "--workdir"),
 ];
 
-/// Keys with a list.
+/// The keys that have a list of values, each with its `docker run` flag.
 const MANY: &[(&str, &str)] = &[
     ("cap_add", "--cap-add"),
     ("cap_drop", "--cap-drop"),
@@ -46,14 +47,14 @@ const MANY: &[(&str, &str)] = &[
     ("tmpfs", "--tmpfs"),
 ];
 
-/// Keys that are on or off.
+/// The boolean keys, each with its `docker run` flag.
 const SWITCHES: &[(&str, &str)] =
     &[("init", "--init"), ("privileged", "--privileged"), ("read_only", "--read-only"), ("tty", "--tty")];
 
-/// What to do where devices are asked for by what they can.
-const GPUS: &str = "add `--gpus all` or `--device` to the `options` of the container";
+/// The hint for devices that are requested by capability, such as GPUs.
+const GPUS: &str = "device requests are not converted; add `--gpus all` or `--device` to the container's `options` in the tree";
 
-/// Keys that are read elsewhere, or that mean nothing here.
+/// The keys that other code converts, or that have no meaning in a tree.
 const ELSEWHERE: &[&str] = &[
     "command",
     "container_name",
@@ -85,12 +86,12 @@ const ELSEWHERE: &[&str] = &[
     "volumes_from",
 ];
 
-/// It has an image, or one is built for it.
+/// Returns whether the service has an `image` or a `build` key.
 pub fn is_container(service: &Yaml) -> bool {
     service.get("image").or_else(|| service.get("build")).is_some()
 }
 
-/// Names of the networks it is on.
+/// Returns the names of the networks that the service joins.
 pub fn networks(service: &Yaml) -> Vec<&str> {
     if said_of(service, "network_mode").is_some() {
         return Vec::new();
@@ -106,7 +107,7 @@ pub fn networks(service: &Yaml) -> Vec<&str> {
 }
 
 impl Project<'_> {
-    /// As compose names it.
+    /// Returns the name that Compose gives to replica `number` of a service.
     pub(super) fn container_name(&self, name: &str, service: &Yaml, number: u32) -> String {
         said_of(service, "container_name")
             .map(str::to_owned)
@@ -172,7 +173,7 @@ impl Project<'_> {
                         node,
                         value.line,
                         &format!("networks.{network}.{key}"),
-                        "`run` has no flag for it",
+                        "`docker run` has no equivalent option",
                     ),
                 }
             }
@@ -187,7 +188,7 @@ impl Project<'_> {
         others.into_iter().for_each(|alias| add(run, "--network-alias", alias));
     }
 
-    /// Everything that is a flag of `run`.
+    /// Converts the keys that correspond to flags of `docker run`.
     fn flags(&mut self, service: &Yaml, run: &mut Vec<String>, node: &mut Node) {
         for (key, value) in service.pairs() {
             let flag = |all: &[(&str, &'static str)]| {
@@ -261,10 +262,10 @@ impl Project<'_> {
                 "logging" => self.note(
                     value.line,
                     "logging",
-                    "woodward collects the output; configure it with `output`",
+                    "this key is ignored because woodward collects the output; configure logging with `output` in the tree",
                 ),
                 "gpus" => self.leave(node, value.line, key, GPUS),
-                "develop" => self.note(value.line, key, "it applies only to `docker compose watch`"),
+                "develop" => self.note(value.line, key, "this key is ignored because only `docker compose watch` uses it"),
                 "deploy" => {
                     for (key, value) in value.pairs() {
                         let devices = value.get("reservations").and_then(|all| all.get("devices"));
@@ -277,13 +278,13 @@ impl Project<'_> {
                                 node,
                                 value.line,
                                 &format!("deploy.{key}"),
-                                "it applies only to a swarm",
+                                "this key applies only to Docker Swarm",
                             ),
                         }
                     }
                 }
                 key if known || ELSEWHERE.contains(&key) || key.starts_with("x-") => {}
-                _ => self.leave(node, value.line, key, "`run` has no flag for it"),
+                _ => self.leave(node, value.line, key, "`docker run` has no equivalent option"),
             }
         }
     }
@@ -338,14 +339,15 @@ impl Project<'_> {
                         node,
                         entry.line,
                         &format!("{kind}: {name}"),
-                        "only file-based entries can be mounted",
+                        "only secrets and configs that are defined with `file:` can be mounted",
                     ),
                 }
             }
         }
     }
 
-    /// `SOURCE:TARGET[:MODE]`: a directory of this host, or a volume by its real name.
+    /// Resolves the source of `SOURCE:TARGET[:MODE]` to a host path or to the volume's name in the container
+    /// runtime.
     fn volume(&self, text: &str) -> String {
         let Some((source, rest)) = text.split_once(':') else { return text.to_owned() };
         if source.starts_with(['.', '/', '~']) {
@@ -354,7 +356,7 @@ impl Project<'_> {
         format!("{}:{rest}", self.named("volumes", source).0)
     }
 
-    /// Nothing is built here; the command that would do it is said.
+    /// Reports that `build` is not imported, and gives the command that builds the image.
     fn built(&mut self, build: &Yaml, image: &str, node: &mut Node) {
         let context = build.text().or_else(|| build.get("context").and_then(Yaml::text)).unwrap_or(".");
         let directory = super::super::clean(&self.directory.join(context));
@@ -380,32 +382,34 @@ impl Project<'_> {
     }
 }
 
-/// What a key says. An empty value, as of a variable that is not set, says nothing: so compose has it.
+/// Returns the value of a key. Like Compose, it treats an empty value, such as that of an unset variable, as
+/// missing.
 pub fn said_of<'a>(service: &'a Yaml, key: &str) -> Option<&'a str> {
     service.get(key).and_then(Yaml::text).filter(|text| !text.is_empty())
 }
 
-/// A flag with its value, if that says anything.
+/// Appends a flag and its value, unless the value is empty.
 fn add(run: &mut Vec<String>, flag: &str, value: &str) {
     if !value.is_empty() {
         run.extend([flag.to_owned(), value.to_owned()]);
     }
 }
 
-/// The table `container`: what it has no key for is an option.
+/// Builds the `container` table from `docker run` arguments. Arguments that have no key of their own go into
+/// `options`.
 fn said(engine: &str, name: &str, image: &str, run: Vec<String>) -> String {
     let (mut mounts, mut ports, mut network, mut options) = (Vec::new(), Vec::new(), None, Vec::new());
     let mut words = run.into_iter();
     while let Some(word) = words.next() {
         match &*word {
-            // Without a place on the host it is a volume of the engine's own.
+            // A volume without a source is an anonymous volume of the container runtime.
             "--volume" => match words.next() {
                 Some(mount) if mount.contains(':') => mounts.push(mount),
                 mount => options.extend(mount.map(|mount| format!("--volume={mount}"))),
             },
             "--publish" => ports.extend(words.next()),
             "--network" if network.is_none() => network = words.next(),
-            // It follows from `stdin`.
+            // The `stdin` key already implies this flag.
             "--interactive" => {}
             _ => options.push(word),
         }
@@ -423,7 +427,7 @@ fn said(engine: &str, name: &str, image: &str, run: Vec<String>) -> String {
     table(pairs)
 }
 
-/// `[HOST:][PUBLISHED:]TARGET[/PROTOCOL]`.
+/// Returns each entry of `ports` in the form `[HOST:][PUBLISHED:]TARGET[/PROTOCOL]`.
 fn ports(value: &Yaml) -> Vec<String> {
     let Value::List(entries) = &value.value else { return Vec::new() };
     let port = |entry: &Yaml| {

@@ -1,18 +1,19 @@
-//! One compose file over another, and a service over the one it extends: mappings key by key, lists one behind the other,
-//! anything else replaced. What compose takes in two forms is brought into one first.
+//! Merges an override file into a Compose file, or a service into the service that it extends. Mappings are
+//! merged key by key, lists are concatenated, and all other values are replaced. A key that Compose accepts
+//! in two forms is first converted to one of them.
 
 use std::path::Path;
 
 use super::yaml::{Node, Value};
 
-/// Keys whose lists replace those below.
+/// The keys whose lists are replaced instead of concatenated.
 const REPLACED: &[&str] = &["command", "entrypoint", "test"];
-/// Keys whose lists are mappings written otherwise.
+/// The keys whose lists are another way to write a mapping.
 const ASSIGNMENTS: &[&str] = &["environment", "labels", "args", "sysctls", "depends_on", "networks"];
-/// Keys whose one text is a list of it.
+/// The keys for which a single string means a list of one item.
 const LISTS: &[&str] = &["env_file", "dns", "dns_opt", "dns_search", "tmpfs"];
 
-/// Lays `more` over `base`.
+/// Merges `overlay` into `base`. The values of `overlay` take precedence.
 pub fn over(base: &mut Node, more: Node) {
     match (&mut base.value, more.value) {
         (Value::Map(base), Value::Map(more)) => {
@@ -29,7 +30,7 @@ pub fn over(base: &mut Node, more: Node) {
                 }
                 match (&mut under.value, &mut value.value) {
                     (Value::List(list), Value::List(more)) if !REPLACED.contains(&&*key) => {
-                        // At one place of a container there is one volume.
+                        // Only one volume can be mounted at each path in a container.
                         let is_replaced = |node: &Node| more.iter().any(|more| target(more) == target(node));
                         list.retain(|node| key != "volumes" || !is_replaced(node));
                         more.retain(|node| !list.iter().any(|known| known.value == node.value));
@@ -39,13 +40,13 @@ pub fn over(base: &mut Node, more: Node) {
                 }
             }
         }
-        // Nothing said changes nothing.
+        // A null value leaves the base unchanged.
         (_, Value::Null) => {}
         (_, value) => *base = Node { line: more.line, value },
     }
 }
 
-/// A list of `NAME=value` as a mapping.
+/// Converts a list of `NAME=value` into a mapping.
 fn mapped(node: &mut Node) {
     if !matches!(node.value, Value::List(_)) {
         return;
@@ -59,7 +60,7 @@ fn mapped(node: &mut Node) {
     node.value = Value::Map(pairs);
 }
 
-/// Where a volume is in the container.
+/// Returns the path at which a volume is mounted in the container.
 fn target(volume: &Node) -> Option<&str> {
     match volume.text() {
         Some(text) => text.split(':').nth(1).or(Some(text)),
@@ -67,14 +68,15 @@ fn target(volume: &Node) -> Option<&str> {
     }
 }
 
-/// One text as a list of it.
+/// Converts a single string into a list of one item.
 fn listed(node: &mut Node) {
     if matches!(node.value, Value::Text(_)) {
         node.value = Value::List(vec![node.clone()]);
     }
 }
 
-/// Has the paths of a service begin in this directory, where the file lies that it is of.
+/// Resolves the relative paths of a service against `directory`, which contains the file that defines the
+/// service.
 pub fn begin_in(directory: &Path, service: &mut Node) {
     let join = |text: &mut String| {
         if !text.starts_with(['/', '~', '$']) {
@@ -104,7 +106,7 @@ pub fn begin_in(directory: &Path, service: &mut Node) {
                         }
                         _ => None,
                     };
-                    // Anything else is the name of a volume.
+                    // A source that does not start with `.` is an absolute path or the name of a volume.
                     text.into_iter().filter(|text| key == "env_file" || text.starts_with('.')).for_each(join);
                 }
             }
@@ -113,7 +115,7 @@ pub fn begin_in(directory: &Path, service: &mut Node) {
     }
 }
 
-/// Takes a key out of a mapping.
+/// Removes a key from a mapping and returns its value.
 pub fn take(node: &mut Node, key: &str) -> Option<Node> {
     let Value::Map(pairs) = &mut node.value else { return None };
     let at = pairs.iter().position(|(name, _)| name == key)?;

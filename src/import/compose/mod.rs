@@ -1,12 +1,13 @@
-//! The services of a compose file as a tree that starts by dependencies. A service with an image runs as a container in
-//! the foreground, under `docker` or `podman`; one without is its command.
+//! Converts the services of a Compose file into a tree that starts in dependency order. A service with an
+//! image runs as a foreground container under `docker` or `podman`. A service without an image runs its
+//! command on the host.
 //!
-//! | there | here |
+//! | in Compose | in the tree |
 //! |---|---|
-//! | names of services are hosts on the project's network | the same: a oneshot makes the networks first |
-//! | `depends_on` with `service_healthy` | the health check is the dependency's readiness |
-//! | an unhealthy container goes on | it is restarted |
-//! | `restart` tries for ever, up to a minute apart | parked after ten in ten minutes, tried again after a minute |
+//! | Service names are host names on the project's network. | The same. A one-shot creates the networks first. |
+//! | `depends_on` has `service_healthy`. | The dependency's health check is also its readiness probe. |
+//! | An unhealthy container keeps running. | It is restarted. |
+//! | `restart` retries forever, up to a minute apart. | Parked after ten restarts in ten minutes, retried after a minute. |
 
 mod container;
 mod merge;
@@ -22,7 +23,7 @@ use crate::input::limits::{ERRORS, NESTING};
 use crate::units::read::import::text::{Node, id, list, string};
 use yaml::{Node as Yaml, Value};
 
-/// Names that compose looks for by itself, each with the files that are laid over it.
+/// The file names that Compose finds by default, each with the override file that it merges automatically.
 const OVERRIDES: &[(&str, &str)] = &[
     ("compose.yaml", "compose.override.yaml"),
     ("compose.yml", "compose.override.yml"),
@@ -30,29 +31,30 @@ const OVERRIDES: &[(&str, &str)] = &[
     ("docker-compose.yaml", "docker-compose.override.yaml"),
 ];
 
-/// What is known of the whole project.
+/// The state of the import of one Compose project.
 struct Project<'a> {
     asked: &'a Asked,
-    /// `docker` or `podman`.
+    /// The container runtime: `docker` or `podman`.
     engine: &'a str,
-    /// Name of the file, for places.
+    /// The file name to show in messages.
     shown: String,
     name: String,
     directory: PathBuf,
-    /// What `.env` says.
+    /// The variables from `.env`.
     dotenv: BTreeMap<String, String>,
     top: Yaml,
-    /// Child of each service that is in the tree.
+    /// The child ID of each service.
     children: BTreeMap<String, String>,
-    /// Services that others wait for until they are healthy, or done.
+    /// The services that others wait for with `service_healthy`.
     healthy: BTreeSet<String>,
+    /// The services that others wait for with `service_completed_successfully`.
     completed: BTreeSet<String>,
     out: Imported,
     wrong: Vec<String>,
     totals: Totals,
 }
 
-/// Makes a tree of the file; else everything that is wrong. `engine`: the program that runs containers.
+/// Converts a Compose file into a tree, or returns all errors. `engine` is the container runtime to use.
 pub fn import(asked: &Asked, engine: &str) -> Result<Imported, Vec<String>> {
     let directory = asked.directory();
     let mut project = Project {
@@ -93,6 +95,7 @@ impl Project<'_> {
         }
     }
 
+    /// Records an item that is not imported, both in the result and as a comment on `node`.
     fn leave(&mut self, node: &mut Node, line: u64, what: &str, why: &str) {
         let (what, place) = (short(what), self.place(line));
         node.comments.push(super::comment(&place, &what, why));
@@ -103,7 +106,6 @@ impl Project<'_> {
         self.wrong.push(format!("{}: {why}", self.place(line)));
     }
 
-    // ---- reading
 
     fn read(&mut self) {
         let file = self.asked.file.clone();
@@ -117,7 +119,7 @@ impl Project<'_> {
             && let Some(more) = self.file(&over)
         {
             merge::over(&mut top, more);
-            self.note(0, &over.display().to_string(), "merged into the file, as compose does");
+            self.note(0, &over.display().to_string(), "this override file was merged into the main file, as Compose does");
         }
         self.extend(&mut top);
         let known = self.known();
@@ -137,7 +139,7 @@ impl Project<'_> {
         wrong.into_iter().for_each(|(line, why)| self.refuse(line, why));
         missing
             .into_iter()
-            .for_each(|(line, name)| self.note(line, &format!("${name}"), "not set here, so it is empty"));
+            .for_each(|(line, name)| self.note(line, &format!("${name}"), "this variable is not set, so it was replaced by an empty string"));
         let folder =
             self.directory.file_name().map(|name| name.to_string_lossy().to_lowercase()).unwrap_or_default();
         let name =
@@ -154,7 +156,7 @@ impl Project<'_> {
         text.map_err(|why| self.wrong.push(why)).ok()
     }
 
-    /// What `${NAME}` may mean: `.env`, and the environment before it.
+    /// Returns the variables that `${NAME}` can refer to. The environment takes precedence over `.env`.
     fn known(&mut self) -> BTreeMap<String, String> {
         let file = self.directory.join(".env");
         if file.is_file() {
@@ -172,7 +174,7 @@ impl Project<'_> {
         known
     }
 
-    /// `extends`: another service, of this file or another, below this one.
+    /// Resolves the `extends` key of every service.
     fn extend(&mut self, top: &mut Yaml) {
         let before = top.clone();
         let Value::Map(pairs) = &mut top.value else { return };
@@ -182,7 +184,8 @@ impl Project<'_> {
         services.iter_mut().for_each(|(_, service)| self.extend_one(service, &before, &directory, 1));
     }
 
-    /// Lays a service of this file, which lies in `directory`, over the one it extends, which may extend another.
+    /// Merges `service` over the service that it extends, recursively. The service is defined in `file`,
+    /// which is in `directory`.
     fn extend_one(&mut self, service: &mut Yaml, file: &Yaml, directory: &Path, depth: usize) {
         let Some(extends) = merge::take(service, "extends").filter(|_| self.wrong.is_empty()) else { return };
         if let Err(exceeded) = NESTING.check(depth) {
@@ -208,7 +211,6 @@ impl Project<'_> {
         *service = base;
     }
 
-    // ---- the tree
 
     fn root(&mut self) -> Node {
         let name = self.asked.id.clone().unwrap_or_else(|| self.name.clone());
@@ -257,19 +259,19 @@ impl Project<'_> {
         root
     }
 
-    /// Everything beside the services.
+    /// Reports the top-level keys that are not imported.
     fn above(&mut self, root: &mut Node) {
         for (key, value) in self.top.pairs().to_vec() {
             match &*key {
                 "version" | "name" | "services" | "networks" | "volumes" | "secrets" | "configs" => {}
                 key if key.starts_with("x-") => {}
-                "include" => self.leave(root, value.line, "include", "import that file as a separate tree"),
-                _ => self.leave(root, value.line, &key, "not a known part of a compose file"),
+                "include" => self.leave(root, value.line, "include", "included files are not followed; import each one as a separate tree"),
+                _ => self.leave(root, value.line, &key, "this is not a known top-level key of a Compose file"),
             }
         }
     }
 
-    /// The real name of a network or a volume, and whether somebody else makes it.
+    /// Returns the name that the container runtime uses for a network or volume, and whether it is external.
     fn named(&self, kind: &str, name: &str) -> (String, bool) {
         let given = self.top.get(kind).and_then(|all| all.get(name));
         let external = given.and_then(|given| given.get("external"));
@@ -286,7 +288,7 @@ impl Project<'_> {
         )
     }
 
-    /// A oneshot that makes the networks which containers are on.
+    /// Returns a one-shot that creates the containers' networks, or `None` if there are none to create.
     fn networks(&mut self, services: &Yaml) -> Option<Node> {
         let mut made: Vec<(String, String)> = Vec::new();
         let mut node = Node { id: "networks".to_owned(), ..Node::default() };
@@ -314,7 +316,7 @@ impl Project<'_> {
         Some(node)
     }
 
-    /// What the file says of a network, as flags that make it so.
+    /// Converts the definition of a network into flags for `network create`.
     fn network_flags(&mut self, name: &str, node: &mut Node) -> String {
         let given =
             self.top.get("networks").and_then(|networks| networks.get(name)).cloned().unwrap_or_default();
@@ -339,7 +341,7 @@ impl Project<'_> {
                     }
                 }
                 _ => {
-                    let why = "create that network manually, and set `external: true`";
+                    let why = "this option is not supported; create the network manually and set `external: true`";
                     self.leave(node, value.line, &format!("networks.{name}.{key}"), why);
                 }
             }
@@ -356,7 +358,7 @@ mod tests {
         imported_with(&[], services)
     }
 
-    /// With these files beside it; the tree lies there, too.
+    /// Imports `services` with `files` next to the Compose file. The tree is placed in the same directory.
     fn imported_with(files: &[(&str, &str)], services: &str) -> Result<toml::Table, Vec<String>> {
         let directory = tempfile::tempdir().expect("a directory can be made");
         let write = |name: &str, text: &str| {

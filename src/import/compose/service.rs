@@ -1,4 +1,4 @@
-//! One service: what is the same with a container and without.
+//! Converts one Compose service. This module handles the keys that apply with and without a container.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use crate::diagnostic::durations;
 use crate::diagnostic::quantities;
 use crate::units::read::import::text::{Node, list, string, table};
 
-/// Keys of a service that are read here.
+/// The keys that are converted for a service without a container.
 const KNOWN: &[&str] = &[
     "command",
     "depends_on",
@@ -29,7 +29,7 @@ const KNOWN: &[&str] = &[
     "working_dir",
 ];
 
-/// What is known of the health check of a service.
+/// The health check of a service.
 struct Check {
     probe: Vec<String>,
     every: Duration,
@@ -38,7 +38,8 @@ struct Check {
     start_after: Duration,
 }
 
-/// Services that one waits for, and until when. Whom it is linked to is among them.
+/// Returns the services that `service` waits for, each with its condition. This includes the services in
+/// `links` and `volumes_from`.
 pub fn dependencies(service: &Yaml) -> Vec<(&str, &str)> {
     let given = service.get("depends_on");
     let mut all: Vec<(&str, &str)> = match given.map(|given| &given.value) {
@@ -60,13 +61,13 @@ pub fn dependencies(service: &Yaml) -> Vec<(&str, &str)> {
     all
 }
 
-/// Services that one is linked to, each with the name it has there.
+/// Returns the linked services, each with its alias.
 pub fn links(service: &Yaml) -> Vec<(&str, &str)> {
     let all = service.get("links").map(Yaml::texts).unwrap_or_default();
     all.into_iter().map(|link| link.split_once(':').unwrap_or((link, link))).collect()
 }
 
-/// `SERVICE[:MODE]` of those whose volumes one has, too, or `container:NAME[:MODE]`.
+/// Returns the entries of `volumes_from`, each of the form `SERVICE[:MODE]` or `container:NAME[:MODE]`.
 pub fn volumes_from(service: &Yaml) -> Vec<&str> {
     service.get("volumes_from").map(Yaml::texts).unwrap_or_default()
 }
@@ -79,14 +80,14 @@ pub fn replicas(service: &Yaml) -> u32 {
 }
 
 impl Project<'_> {
-    /// A child for each of its containers.
+    /// Converts a service into one child per replica.
     pub(super) fn service(&mut self, name: &str, service: &Yaml, networks: bool) -> Vec<Node> {
         let count = replicas(service);
         if count == 0 {
-            self.note(service.line, name, "it has no replicas");
+            self.note(service.line, name, "the service has 0 replicas, so it is not in the tree");
         }
         if count > 1 && said_of(service, "container_name").is_some() {
-            // Each would remove the one before it.
+            // Each replica would remove the container of the previous one.
             self.refuse(service.line, format!("{name}: {count} containers cannot share one container_name"));
         }
         let child = self.children[name].clone();
@@ -157,12 +158,12 @@ impl Project<'_> {
             self.note(
                 service.line,
                 name,
-                "other services wait for it to be healthy, but the file has no health check for it: they wait until it is running",
+                "other services wait for this one to be healthy, but the file defines no health check for it, so they wait only until it is running",
             );
         }
     }
 
-    /// Ids of all containers of a service.
+    /// Returns the child IDs of all replicas of a service.
     fn copies(&self, name: &str, child: &str) -> Vec<String> {
         let service = self.top.get("services").and_then(|services| services.get(name));
         match service.map_or(1, replicas) {
@@ -171,7 +172,7 @@ impl Project<'_> {
         }
     }
 
-    /// A command of this host.
+    /// Converts a service without an image into a command that runs on the host.
     fn plain(&mut self, name: &str, service: &Yaml, node: &mut Node) {
         let mut words = self.words(service, "entrypoint");
         words.extend(self.words(service, "command"));
@@ -190,12 +191,13 @@ impl Project<'_> {
         }
         for (key, value) in service.pairs() {
             if !KNOWN.contains(&&**key) && !key.starts_with("x-") {
-                self.leave(node, value.line, key, "it applies to containers, and this service has no image");
+                self.leave(node, value.line, key, "this key applies only to containers, and the service has no image");
             }
         }
     }
 
-    /// A command: a list, or one string that is split as a shell would.
+    /// Returns the arguments in `command` or `entrypoint`. A single string is split as a shell would split
+    /// it.
     pub(super) fn words(&mut self, service: &Yaml, key: &str) -> Vec<String> {
         let Some(given) = service.get(key) else { return Vec::new() };
         let Some(text) = given.text() else { return given.texts().into_iter().map(str::to_owned).collect() };
@@ -205,7 +207,8 @@ impl Project<'_> {
         })
     }
 
-    /// Its variables, but those that it has of woodward.
+    /// Sets `environment` and `environment_file`. Variables that are passed through from woodward's
+    /// environment are not included.
     pub(super) fn environment(&mut self, service: &Yaml, node: &mut Node) {
         let (files, differing) = self.env_files(service);
         if !files.is_empty() {
@@ -220,7 +223,8 @@ impl Project<'_> {
         }
     }
 
-    /// What `environment` says. A name alone hands a variable on, and compose knows those of `.env`, too: woodward will not.
+    /// Returns the entries of `environment`. A name without a value passes that variable through. Compose can
+    /// also take it from `.env`, which woodward will not read, so such a value is filled in here.
     pub(super) fn variables<'a>(&'a self, service: &'a Yaml) -> Vec<(&'a str, Option<&'a str>)> {
         let known = |name: &str| {
             let value = self.dotenv.get(name)?;
@@ -231,8 +235,8 @@ impl Project<'_> {
         pairs.into_iter().map(|(name, value)| (name, value.or_else(|| known(name)))).collect()
     }
 
-    /// Files with variables, as paths of the tree, `-` in front of one that may be missing; and those variables that a tree
-    /// would read differently.
+    /// Returns the `environment_file` entries for the tree, with `-` before each file that may be missing.
+    /// Also returns the variables that woodward would parse differently than Compose.
     fn env_files(&mut self, service: &Yaml) -> (Vec<String>, BTreeMap<String, String>) {
         let mut differing = BTreeMap::new();
         let Some(given) = service.get("env_file") else { return (Vec::new(), differing) };
@@ -251,7 +255,7 @@ impl Project<'_> {
                 self.note(
                     entry.line,
                     name,
-                    "the file does not exist yet: until it does, the service starts without its variables",
+                    "this file does not exist; until it is created, the service starts without these variables",
                 );
             }
             if file.is_file() {
@@ -264,7 +268,8 @@ impl Project<'_> {
         (files, differing)
     }
 
-    /// Adds the variables of a file that a tree would read differently, and removes those of earlier files that it has, too.
+    /// Adds to `differing` the variables of a file that woodward would parse differently. Removes the entries
+    /// of earlier files that this file overrides.
     fn compare(
         &mut self,
         service: &Yaml,
@@ -284,7 +289,7 @@ impl Project<'_> {
         });
         let all = match read {
             Ok(all) => all,
-            Err(why) => return self.note(entry.line, name, &format!("compose could not read it: {why}")),
+            Err(why) => return self.note(entry.line, name, &format!("Compose could not read this file either: {why}")),
         };
         let mut names = Vec::new();
         for one in all {
@@ -296,7 +301,7 @@ impl Project<'_> {
         }
         if !names.is_empty() {
             let why = format!(
-                "woodward would parse {} differently, so the values were copied into the tree: check who can read the tree file",
+                "woodward would parse {} differently, so the values were copied into the tree file; if they are secret, restrict its permissions",
                 names.join(", ")
             );
             self.note(entry.line, name, &why);
@@ -357,7 +362,7 @@ impl Project<'_> {
             self.note(
                 given.line,
                 "healthcheck",
-                "it uses the image's own test, which the import cannot read",
+                "there is no `test`, and the import cannot read the image's own health check; add `health` to the tree",
             );
             return None;
         };
@@ -392,7 +397,7 @@ impl Project<'_> {
         Some(Check { probe, every, timeout, misses: u64::clamp(misses, 1, 1000), start_after })
     }
 
-    /// A path of this host as compose has it.
+    /// Resolves a host path as Compose does, and formats it for the tree file.
     pub(super) fn host_path(&self, path: &str) -> String {
         self.asked.path(&self.host_file(path))
     }
@@ -406,7 +411,7 @@ impl Project<'_> {
     }
 }
 
-/// `1m30s`, `1.5s`, `500ms`, `90`.
+/// Parses a Compose duration such as `1m30s`, `1.5s`, `500ms` or `90`.
 fn duration(text: &str) -> Option<Duration> {
     if let Ok(seconds) = text.parse::<u64>() {
         return Some(Duration::from_secs(seconds));

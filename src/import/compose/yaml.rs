@@ -1,4 +1,4 @@
-//! YAML with the line of every value, in the order written.
+//! Parses YAML, keeping the line number of every value and the order of the keys.
 
 use std::fmt;
 
@@ -7,22 +7,22 @@ use serde_saphyr::Spanned;
 
 use crate::input::limits::{Exceeded, TOTAL_FILE_SIZE, YAML_NESTING, YAML_NODES};
 
-/// A value and its line.
+/// A YAML value and its line number.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Node {
-    /// Of the file; 0: of no file.
+    /// The line number in the file, or 0 if the value does not come from a file.
     pub line: u64,
-    /// What stands there.
+    /// The value.
     pub value: Value,
 }
 
-/// What a value is. Numbers and booleans are text as people read them.
+/// A YAML value. Numbers and booleans are kept as text.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum Value {
-    /// Nothing, or `null`.
+    /// An empty value or `null`.
     #[default]
     Null,
-    /// A text; also a number or a boolean.
+    /// A string, number or boolean.
     Text(String),
     /// A list.
     List(Vec<Node>),
@@ -30,7 +30,7 @@ pub enum Value {
     Map(Vec<(String, Node)>),
 }
 
-/// The document, anchors and merges filled in.
+/// Parses a document, expanding its aliases and merge keys.
 pub fn read(text: &str) -> Result<Node, String> {
     // The parser's own limits on aliases and merge keys would refuse a large file whose services share one anchor.
     let options = serde_saphyr::options! {
@@ -74,22 +74,22 @@ impl Node {
             }
     }
 
-    /// A value of a mapping.
+    /// Returns the value for `key`, if this is a mapping that has it.
     pub fn get(&self, key: &str) -> Option<&Node> {
         self.pairs().iter().find(|(name, _)| name == key).map(|(_, value)| value)
     }
 
-    /// All of a mapping; nothing of anything else.
+    /// Returns the entries of a mapping, or an empty slice for any other value.
     pub fn pairs(&self) -> &[(String, Node)] {
         if let Value::Map(pairs) = &self.value { pairs } else { &[] }
     }
 
-    /// A text.
+    /// Returns the text of a scalar.
     pub fn text(&self) -> Option<&str> {
         if let Value::Text(text) = &self.value { Some(text) } else { None }
     }
 
-    /// The texts of a list, or the one text that stands for it.
+    /// Returns the scalars in a list. A single scalar counts as a list of one item.
     pub fn texts(&self) -> Vec<&str> {
         match &self.value {
             Value::Text(text) => vec![text],
@@ -98,7 +98,8 @@ impl Node {
         }
     }
 
-    /// `NAME: value` or `- NAME=value`; `None`: a name without a value.
+    /// Returns the pairs of a `NAME: value` mapping or a `- NAME=value` list. The value is `None` for a name
+    /// on its own.
     pub fn assignments(&self) -> Vec<(&str, Option<&str>)> {
         match &self.value {
             Value::Map(pairs) => pairs.iter().map(|(name, value)| (&**name, value.text())).collect(),
@@ -113,7 +114,7 @@ impl Node {
         }
     }
 
-    /// Does something to every text in it.
+    /// Calls `change` with the line number and text of every scalar, recursively.
     pub fn each_text(&mut self, change: &mut dyn FnMut(u64, &mut String)) {
         match &mut self.value {
             Value::Null => {}
@@ -143,7 +144,7 @@ impl<'de> Visitor<'de> for Reader {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a value of YAML")
+        f.write_str("a YAML value")
     }
 
     fn visit_unit<E>(self) -> Result<Value, E> {

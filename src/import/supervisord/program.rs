@@ -1,4 +1,4 @@
-//! One `[program:x]`: a worker for each of its processes.
+//! Converts one `[program:x]` section into a service for each of its processes.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use super::{Names, Reader, limit, truth};
 use crate::diagnostic::quantities;
 use crate::units::read::import::text::{Node, list, string, table};
 
-/// Keys of a program that are read below.
+/// The keys that a program section may have.
 const KNOWN: &[&str] = &[
     "autorestart",
     "autostart",
@@ -43,20 +43,20 @@ const KNOWN: &[&str] = &[
     "user",
 ];
 
-/// Where supervisord writes a stream of a program.
+/// Where supervisord writes one output stream of a program.
 #[derive(Clone, Debug, PartialEq)]
 enum Stream {
-    /// A file that it chooses.
+    /// A log file that supervisord chooses.
     Auto,
     Nowhere,
     Syslog,
-    /// Its own output.
+    /// The standard output or standard error of supervisord itself.
     Own,
     File(String),
 }
 
 impl Reader<'_> {
-    /// Its processes with their priority.
+    /// Converts a program section, and returns each of its processes with its priority.
     pub(super) fn program(&mut self, section: &Section, group: &str) -> Vec<(i64, Node)> {
         let name = section.name.split_once(':').map_or("", |(_, name)| name.trim());
         let count = self.number(section, "numprocs", 1).max(0);
@@ -113,7 +113,7 @@ impl Reader<'_> {
             let before = self.out.left.len();
             self.output(section, &names, &mut node);
             if number != first {
-                // Said of the first one.
+                // These items were already reported for the first process.
                 self.out.left.truncate(before);
                 node.comments.clear();
             }
@@ -129,7 +129,7 @@ impl Reader<'_> {
         processes
     }
 
-    /// What all processes of a program have in common.
+    /// Converts the keys that are the same for all processes of a program.
     fn common(&mut self, section: &Section, node: &mut Node) {
         self.strange(section, KNOWN, node);
         if !self.flag(section, "autostart", true) {
@@ -195,19 +195,19 @@ impl Reader<'_> {
                 node.set(key, string(&value));
             }
         }
-        // Without a listener nobody hears of them.
+        // These keys have no effect unless there is an event listener.
         if self.sections.iter().any(|section| section.name.starts_with("eventlistener:")) {
             for key in ["stdout_events_enabled", "stderr_events_enabled"] {
                 if self.flag(section, key, false) {
                     let place = section.keys[key].place.clone();
-                    let why = "output lines are not events; use `woodward logs --follow --json`";
+                    let why = "woodward does not turn output lines into events; use `woodward logs --follow --json`";
                     self.leave(node, &place, key, why);
                 }
             }
             for key in ["stdout_capture_maxbytes", "stderr_capture_maxbytes"] {
                 if let Some(entry) = section.keys.get(key).filter(|entry| entry.value.trim() != "0").cloned()
                 {
-                    self.leave(node, &entry.place, key, "nothing is captured from the output");
+                    self.leave(node, &entry.place, key, "woodward does not support supervisord's capture mode");
                 }
             }
         }
@@ -229,7 +229,8 @@ impl Reader<'_> {
         }
     }
 
-    /// Both streams go one way here: that of standard output, or of standard error where the other goes nowhere.
+    /// Sets `output`. A service has one destination for both streams. It is that of standard output, unless
+    /// only standard error has a log file.
     fn output(&mut self, section: &Section, names: &Names, node: &mut Node) {
         let out = self.stream(section, "stdout", names);
         let redirected = self.flag(section, "redirect_stderr", false);
@@ -242,7 +243,7 @@ impl Reader<'_> {
             && out != err
         {
             let place = section.keys["stderr_logfile"].place.clone();
-            let why = "standard error goes where standard output goes";
+            let why = "woodward writes standard error to the same file as standard output";
             self.leave(node, &place, &format!("stderr_logfile={file}"), why);
         }
         match kept {
@@ -265,7 +266,7 @@ impl Reader<'_> {
     }
 }
 
-/// `50MB`, `512KB`, `1GB`, or bytes.
+/// Parses a size such as `50MB`, `512KB`, `1GB` or a number of bytes.
 fn bytes(text: &str) -> Option<u64> {
     let upper = text.to_uppercase();
     let (digits, shift) = [("KB", 10), ("MB", 20), ("GB", 30)]
