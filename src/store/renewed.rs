@@ -1,8 +1,11 @@
-//! What is made of files that others renew while this program runs: certificates, keys, passwords.
+//! Values that are loaded from files which other programs rotate at run time: certificates, keys and
+//! passwords.
 //!
-//! A renewal is no single act: a file is replaced or written in place and half there for a moment, a certificate comes before its
-//! key, a link is switched. So what is in use stays until all files together make sense again, and only a fault that lasts is said,
-//! once. Files are read on a thread of their own: a disk that hangs holds nobody up for longer than [`TIMEOUT`].
+//! A rotation is not atomic. A file may be incomplete for a moment, a certificate may arrive before its key,
+//! or a symlink may be switched. So the current value stays in use until all files are valid together, and an
+//! error is reported once, and only if it persists.
+//!
+//! Files are read on a separate thread, so a hung disk delays a caller by at most [`TIMEOUT`].
 
 use std::fmt::{self, Display};
 use std::fs;
@@ -16,12 +19,13 @@ use tokio::time::{Instant, timeout};
 
 use crate::os::clock;
 
-/// Who wants what the files have now waits no longer for them.
+/// How long [`Reloadable::latest`] waits for the files to be read.
 const TIMEOUT: Duration = Duration::from_millis(100);
-/// A fault that is gone before belongs to a renewal that was under way.
+/// An error that goes away within this time was part of a rotation in progress, and is not reported.
 const SETTLED: Duration = Duration::from_secs(3);
 
-/// Tells one version of a file from the next: device, number, size, last change of the inode. `None`: it is not there.
+/// Identifies a version of a file by device, inode, size and ctime (seconds and nanoseconds). `None` if the
+/// file does not exist.
 type Stamp = Option<(u64, u64, u64, i64, i64)>;
 
 fn stamp(file: &PathBuf) -> Stamp {
@@ -29,48 +33,48 @@ fn stamp(file: &PathBuf) -> Stamp {
     Some((meta.dev(), meta.ino(), meta.size(), meta.ctime(), meta.ctime_nsec()))
 }
 
-/// None, if one is so new that the next change may look the same: times of files go on in steps, of 10 ms on some kernels. Then
-/// the files are read once more.
+/// Returns `stamps`, or an empty list if a file is so new that another change could get the same ctime. File
+/// timestamps advance in steps, of 10 ms on some kernels. An empty list makes the files be read again.
 fn that_last(stamps: Vec<Stamp>) -> Vec<Stamp> {
     let now = clock::wall().cast_signed();
     let is_new = |(.., s, ns): &(_, _, _, i64, i64)| now.abs_diff(s * 1000 + ns / 1_000_000) <= 20;
     if stamps.iter().flatten().any(is_new) { Vec::new() } else { stamps }
 }
 
-/// Something that is made of files, and made anew when they have changed.
+/// A value that is loaded from files, and reloaded when they change.
 pub struct Renewed<T> {
     files: Vec<PathBuf>,
     read: Box<dyn Fn() -> Result<T, String> + Send + Sync>,
     warn: fn(&str),
     state: Mutex<State<T>>,
-    /// Held by whoever reads.
+    /// Held while the files are being read.
     reading: Arc<tokio::sync::Mutex<()>>,
 }
 
 struct State<T> {
     used: Arc<T>,
-    /// The files it was made of.
+    /// The versions of the files from which the value was loaded.
     stamps: Vec<Stamp>,
-    /// Since when newer ones cannot be used, and whether that was said.
+    /// Since when the newer files have been unusable, and whether that has been reported.
     fault: Option<(Instant, bool)>,
 }
 
-/// What newer files have, which nobody uses yet.
+/// A value that was loaded from newer files and is not in use yet.
 pub struct Candidate<T> {
-    /// Made of them.
+    /// The loaded value.
     pub made: Arc<T>,
     stamps: Vec<Stamp>,
 }
 
 impl<T> fmt::Debug for Renewed<T> {
-    /// Without what may be secret.
+    /// Omits the value, which may be secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Renewed").field("files", &self.files).finish_non_exhaustive()
     }
 }
 
 impl<T: Send + Sync + 'static> Renewed<T> {
-    /// Reads the files; `warn` is told what is wrong with later ones.
+    /// Loads the value from `files` with `read`. Errors in later versions of the files are passed to `warn`.
     pub fn open<E: Display>(
         files: Vec<PathBuf>,
         warn: fn(&str),
@@ -81,7 +85,8 @@ impl<T: Send + Sync + 'static> Renewed<T> {
         Ok(Renewed::new(first, stamps, files, warn, read))
     }
 
-    /// The same where somebody has read the files already. Without files it stays as it is.
+    /// Like [`Reloadable::open`], for a value that has already been loaded. If `files` is empty, the value
+    /// never changes.
     pub fn after<E: Display>(
         first: T,
         files: Vec<PathBuf>,
@@ -107,29 +112,30 @@ impl<T: Send + Sync + 'static> Renewed<T> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What is in use, without a look at the files.
+    /// Returns the current value without checking the files.
     pub fn used(&self) -> Arc<T> {
         self.state().used.clone()
     }
 
-    /// As the files have it now; what was in use if they make no sense, or cannot be read in time.
+    /// Reloads the files if they have changed, and returns the value. If they are invalid or cannot be read
+    /// in time, it returns the previous value.
     pub async fn fresh(self: &Arc<Self>) -> Arc<T> {
         let adopted = self.apart(|this| {
             if let Some(candidate) = this.read_newer() {
                 this.adopt(candidate);
             }
         });
-        // What is late is there for the next one.
+        // A read that times out continues in the background, and the next caller gets its result.
         let _ = timeout(TIMEOUT, adopted).await;
         self.used()
     }
 
-    /// What the files have, if that is newer than what is in use, and makes sense.
+    /// Loads the files without adopting the result. Returns `None` if they are unchanged or invalid.
     pub async fn candidate(self: &Arc<Self>) -> Option<Candidate<T>> {
         self.apart(Renewed::read_newer).await.flatten()
     }
 
-    /// Does it where it may take long, after whoever is at it already.
+    /// Runs `what` on a blocking thread, after any read that is already in progress.
     async fn apart<R: Send + 'static>(
         self: &Arc<Self>,
         what: impl FnOnce(&Renewed<T>) -> R + Send + 'static,
@@ -153,7 +159,7 @@ impl<T: Send + Sync + 'static> Renewed<T> {
         }
         let lasting = that_last(stamps.clone());
         match (self.read)() {
-            // Else it is being written just now.
+            // If the stamps have changed during the read, the files are still being written.
             Ok(made) => (now() == stamps).then(|| Candidate { made: Arc::new(made), stamps: lasting }),
             Err(why) => {
                 self.refuse(&why);
@@ -162,13 +168,13 @@ impl<T: Send + Sync + 'static> Renewed<T> {
         }
     }
 
-    /// Uses it from now on.
+    /// Makes `candidate` the current value.
     pub fn adopt(&self, candidate: Candidate<T>) {
         let Candidate { made, stamps } = candidate;
         *self.state() = State { used: made, stamps, fault: None };
     }
 
-    /// What the files have is of no use yet: said once, if it stays so.
+    /// Records that the newer files are unusable. Warns once if they stay that way.
     pub fn refuse(&self, why: &str) {
         let mut state = self.state();
         let (since, said) = state.fault.get_or_insert_with(|| (Instant::now(), false));
@@ -188,7 +194,7 @@ mod tests {
 
     use super::*;
 
-    /// Two files that belong together: both have the same line, with a full stop.
+    /// Loads two files that are valid if both contain the same text, ending with a period.
     fn pair(files: &[PathBuf]) -> Result<String, String> {
         let texts: Result<Vec<String>, _> = files.iter().map(fs::read_to_string).collect();
         let texts = texts.map_err(|error| format!("cannot read them: {error}"))?;
@@ -213,23 +219,23 @@ mod tests {
         let files = vec![at("a"), at("b")];
         let read = files.clone();
         let renewed = Renewed::open(files, |_| {}, move || pair(&read)).expect("they are whole");
-        // Written in place, one after the other.
+        // The files are written in place, one after the other.
         for (name, text) in [("a", ""), ("a", "tw"), ("a", "two."), ("b", "tw")] {
             write(name, text);
             assert_eq!(*renewed.fresh().await, "one.", "{name}: {text}");
         }
         write("b", "two.");
         becomes(&renewed, "two.").await;
-        // Replaced.
+        // The files are replaced by renaming.
         for name in ["a", "b"] {
             write("new", "six.");
             fs::rename(at("new"), at(name)).expect("a file can be renamed");
         }
         becomes(&renewed, "six.").await;
-        // One that cannot be read, and comes back.
+        // One file is missing for a while.
         fs::remove_file(at("a")).expect("a file can be removed");
         assert_eq!(*renewed.fresh().await, "six.");
-        // Links to a directory of which another one is made the current one.
+        // The files are symlinks into a directory symlink, which is then switched.
         for (version, text) in [("v1", "ten."), ("v2", "old.")] {
             fs::create_dir(at(version)).expect("a directory can be made");
             for name in ["a", "b"] {

@@ -1,23 +1,23 @@
-//! TLS for those who ask others, by `rustls` with `ring`: no system library, no version of OpenSSL to be found at run time,
-//! and nothing older than TLS 1.2. Behind the feature `tls`; without it only plain places can be asked.
+//! The TLS client, based on `rustls` with `ring`. It needs no system library such as OpenSSL, and supports
+//! TLS 1.2 and newer. Without the feature `tls`, only plain HTTP is available.
 
 #[cfg(feature = "tls")]
 use std::path::Path;
 use std::path::PathBuf;
 
-/// Where certificates are; all PEM.
+/// The paths of the certificate files, all in PEM format.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Files {
-    /// Who may vouch for the other side; `None`: whom this system trusts.
+    /// The CA certificates to trust, or `None` for the system's CAs.
     pub ca: Option<PathBuf>,
-    /// Shown to the other side, with those behind it; needs `key`.
+    /// The client certificate, followed by its chain. Requires `key`.
     pub certificate: Option<PathBuf>,
-    /// Its private key.
+    /// The private key of the client certificate.
     pub key: Option<PathBuf>,
 }
 
 impl Files {
-    /// All that are read.
+    /// Returns all paths that are read, including those of the system's CAs if they are used.
     pub(crate) fn all(&self) -> Vec<PathBuf> {
         let named = [&self.ca, &self.certificate, &self.key].into_iter().flatten().cloned();
         #[cfg(feature = "tls")]
@@ -29,24 +29,24 @@ impl Files {
     }
 }
 
-/// Why TLS cannot be set up.
+/// The reason why TLS cannot be set up.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TlsError {
-    /// A file is no PEM, is not there, has nothing of use.
+    /// A file is missing, is not PEM, or has no usable contents.
     #[error("cannot use {}: {why}", file.display())]
     File {
-        /// Path of the file.
+        /// The path of the file.
         file: PathBuf,
-        /// The cause, in a clause.
+        /// What is wrong with the file.
         why: String,
     },
-    /// A certificate without its key, or the other way round.
+    /// Only one of the certificate and its key is set.
     #[error("cannot use a client certificate: both a certificate and a key are needed, but only one is set")]
     Half,
-    /// Nobody is named whom to trust, and the system names nobody.
+    /// No CA is configured, and the system has none.
     #[error("cannot find any CA certificates: install the package ca-certificates, or set SSL_CERT_FILE")]
     Nobody,
-    /// It was left out when this program was built.
+    /// The program was built without TLS support.
     #[cfg(not(feature = "tls"))]
     #[error("cannot use https: this woodward was built without the feature tls")]
     LeftOut,
@@ -78,7 +78,7 @@ pub(crate) mod real {
     use crate::diagnostic::encoding;
     use crate::settings;
 
-    /// Whom to trust and what to show. Cheap to clone.
+    /// A TLS client configuration: the trusted CAs and the client certificate. Cheap to clone.
     #[derive(Clone)]
     pub struct Tls(TlsConnector);
 
@@ -89,7 +89,7 @@ pub(crate) mod real {
     }
 
     impl Tls {
-        /// Reads the files.
+        /// Loads the configuration from `files`.
         pub fn open(files: &Files) -> Result<Tls, TlsError> {
             let mut roots = RootCertStore::empty();
             let mut own = Vec::new();
@@ -101,7 +101,8 @@ pub(crate) mod real {
                     }
                 }
                 None => {
-                    // It knows where each distribution keeps them, and honours SSL_CERT_FILE and SSL_CERT_DIR.
+                    // This crate knows where each distribution keeps its CAs, and honors SSL_CERT_FILE and
+                    // SSL_CERT_DIR.
                     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
                 }
             }
@@ -118,7 +119,9 @@ pub(crate) mod real {
                     let shown = certificates(certificate)?;
                     let secret = provider.key_provider.load_private_key(private_key(key)?);
                     let pair = CertifiedKey::new(shown, secret.map_err(|error| unusable(key, error))?);
-                    // A certificate of version 1, as `openssl x509` makes it without extensions, cannot be compared: etcd takes it.
+                    // Only a definite mismatch is an error. A version 1 certificate, which `openssl x509`
+                    // creates if there are no extensions, cannot be compared with its key, but etcd accepts
+                    // it.
                     if let Err(Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) = pair.keys_match() {
                         return Err(unusable(key, format!("it is not the key of {}", certificate.display())));
                     }
@@ -130,15 +133,19 @@ pub(crate) mod real {
             Ok(Tls(TlsConnector::from(Arc::new(config))))
         }
 
-        /// Shakes hands with `host`, a name or a number, which its certificate must name.
+        /// Performs the TLS handshake. The server's certificate must be valid for `host`, a name or an IP
+        /// address.
         pub async fn connect(&self, host: &str, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
             let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
             self.0.connect(name, stream).await
         }
     }
 
-    /// Believes whom an authority vouches for, and whoever shows a certificate that stands among the authorities itself. So sites
-    /// have it that made one certificate for a server and trust just that; `openssl req -x509` makes an authority of it.
+    /// Verifies server certificates as usual, but also accepts a server certificate that is itself one of the
+    /// configured CAs.
+    ///
+    /// Some sites create one self-signed certificate for a server and trust only that one, and
+    /// `openssl req -x509` marks it as a CA.
     #[derive(Debug)]
     struct Verifier {
         usual: Arc<WebPkiServerVerifier>,
@@ -155,7 +162,7 @@ pub(crate) mod real {
             now: UnixTime,
         ) -> Result<ServerCertVerified, Error> {
             match self.usual.verify_server_cert(shown, behind, name, ocsp, now) {
-                // Its time was looked at before that was found.
+                // The validity period has already been checked when this error is returned.
                 Err(Error::InvalidCertificate(CertificateError::Other(why)))
                     if why.to_string() == "CaUsedAsEndEntity" && self.own.iter().any(|own| own == shown) =>
                 {
@@ -195,19 +202,20 @@ pub(crate) mod real {
 
     fn no_pem(file: &Path, error: pem::Error) -> TlsError {
         match error {
-            // Its own words are a list of bytes.
+            // The message of this error is an unreadable list of bytes.
             pem::Error::MissingSectionEnd { .. } => unusable(file, "the file is truncated"),
             error => unusable(file, error),
         }
     }
 
-    /// What stands in a file, as Unix would have saved it; as it is, if it is no text.
+    /// Reads a file and normalizes its encoding and line endings. A file that is not text is returned
+    /// unchanged.
     fn read(file: &Path) -> Result<Vec<u8>, TlsError> {
         let bytes = settings::file::read(file).map_err(|error| unusable(file, error))?;
         Ok(encoding::decode(&bytes).map_or(bytes, String::into_bytes))
     }
 
-    /// All certificates of a file.
+    /// Reads all certificates in a PEM file.
     pub(crate) fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         let all: Vec<_> = CertificateDer::pem_slice_iter(&read(file)?)
             .collect::<Result<_, _>>()
@@ -215,7 +223,7 @@ pub(crate) mod real {
         if all.is_empty() { Err(unusable(file, "it contains no certificate")) } else { Ok(all) }
     }
 
-    /// The key in a file.
+    /// Reads the private key in a PEM file.
     pub(crate) fn private_key(file: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
         let text = read(file)?;
         PrivateKeyDer::from_pem_slice(&text).map_err(|error| {
@@ -238,17 +246,17 @@ mod real {
 
     use super::{Files, TlsError};
 
-    /// There is none.
+    /// A placeholder for builds without TLS support. It cannot be constructed.
     #[derive(Clone, Debug)]
     pub struct Tls(Infallible);
 
     impl Tls {
-        /// Refuses.
+        /// Always fails, because TLS support is not built in.
         pub fn open(_: &Files) -> Result<Tls, TlsError> {
             Err(TlsError::LeftOut)
         }
 
-        /// Never called.
+        /// Cannot be called, because no `Tls` value exists.
         pub async fn connect(&self, _: &str, _: TcpStream) -> io::Result<TcpStream> {
             match self.0 {}
         }

@@ -1,4 +1,5 @@
-//! `examples/integral/site.toml` on three machines with common storage: alerts come all the while, and the machine at work dies.
+//! Runs `examples/integral/site.toml` on three hosts with shared storage, and kills the active host while
+//! alerts keep arriving.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -8,7 +9,8 @@ use super::bed::{Bed, HOSTS, now, timing};
 use crate::sites::examples::whole;
 use crate::support::bed::repository;
 
-/// Sends alerts, one after the other, each until it was taken. The protocol is VOEvent's.
+/// A script that sends alerts one at a time over the VOEvent protocol, retrying each until it is
+/// acknowledged.
 const SENDER: &str = r##"
 import socket, struct, sys, time
 event = open(sys.argv[1]).read()
@@ -38,7 +40,7 @@ timing = TIMING
 failback = "manual"
 "#;
 
-/// Storage that all machines see; gone with the test.
+/// A directory that all hosts share. It is removed when the test ends.
 struct Storage(PathBuf);
 
 impl Storage {

@@ -1,4 +1,4 @@
-//! An array of antennas, with real CORBA processes, on one of three machines: that one dies.
+//! Runs an antenna array with real CORBA processes on one of three hosts, and kills that host.
 
 use std::fs;
 use std::path::Path;

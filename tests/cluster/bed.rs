@@ -1,4 +1,5 @@
-//! Hosts of `tests/beds/cluster`, under a name of their own; taken down whatever becomes of the test.
+//! The test harness for the hosts of `tests/beds/cluster`. Each test gets its own instance, which is torn
+//! down even if the test fails.
 
 use std::fs;
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -12,35 +13,38 @@ use crate::sites::examples::whole;
 use crate::support::bed::{program, repository};
 use crate::support::wait;
 
-/// The members; `c1` is a client outside, with the witness's door to the network.
+/// The cluster members. `c1` is a client outside the cluster, through which the witness is connected to the
+/// network.
 pub const HOSTS: [&str; 3] = ["h1", "h2", "h3"];
 
-/// How soon another host takes over: where that is measured, as soon as can be; else not because this machine is busy.
+/// Returns the timing profile: the fastest one when takeover times are measured, and otherwise one that
+/// tolerates a busy machine.
 pub fn timing() -> &'static str {
     if whole() { "\"fast\"" } else { "{ beat = \"1s\", hold = \"10s\", wait = \"12s\" }" }
 }
 
-/// Hosts. Dropping it takes everything down.
+/// A running set of hosts. Dropping it tears everything down.
 pub struct Bed {
     name: String,
 }
 
-/// What the witness says of a group.
+/// The witness's verdict on one group.
 #[derive(Debug, Deserialize)]
 pub struct Judged {
     pub group: String,
     pub writes: u64,
-    /// Times in which two hosts worked at once.
+    /// The number of periods in which two hosts were active at once.
     pub overlaps: u64,
-    /// Writes with a token lower than one seen before.
+    /// The number of writes with a lower token than one seen before.
     pub stale: u64,
-    /// Of these those at the instant of waking, which are not counted in `stale`.
+    /// The number of such writes in the instant of waking from a freeze. They are not counted in `stale`.
     pub waking: u64,
-    /// Host, token, first and last write (seconds since 1970), how many.
+    /// Each active period: the host, the token, the first and last write (in seconds since 1970), and the
+    /// number of writes.
     pub spans: Vec<(String, u64, f64, f64, u64)>,
 }
 
-/// One piece of work, as the witness saw it.
+/// One write of a group, as the witness saw it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Work {
     pub at: f64,
@@ -49,7 +53,7 @@ pub struct Work {
 }
 
 impl Bed {
-    /// Three hosts and a client; nothing runs on them yet.
+    /// Creates three hosts and a client, with nothing running on them.
     pub fn up(name: &str) -> Bed {
         let bed = Bed { name: format!("{name}-{}", std::process::id()) };
         let program = program().canonicalize().expect("the program is built");
@@ -61,36 +65,36 @@ impl Bed {
         bed
     }
 
-    /// What its network namespaces are called after.
+    /// Returns the prefix of the names of the network namespaces.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// A command of the bed; it must succeed.
+    /// Runs a command of the harness, which must succeed, and returns its output.
     pub fn run(&self, args: &[&str]) -> String {
         let out = self.command(args).output().expect("the bed's program can be started");
         assert!(out.status.success(), "bed {args:?}: {}", output(&out));
         String::from_utf8_lossy(&out.stdout).into_owned()
     }
 
-    /// Runs a program in a host and waits for it.
+    /// Runs a program on a host and waits for it.
     pub fn exec(&self, host: &str, command: &[&str]) -> Output {
         let args = [&["exec", host, "--"], command].concat();
         self.command(&args).output().expect("the bed's program can be started")
     }
 
-    /// The same by a shell.
+    /// Runs a shell script on a host and waits for it.
     pub fn shell(&self, host: &str, script: &str) -> Output {
         self.exec(host, &["sh", "-c", script])
     }
 
-    /// The lines that a shell's script prints.
+    /// Runs a shell script on a host and returns its lines of output.
     pub fn lines(&self, host: &str, script: &str) -> Vec<String> {
         let out = self.shell(host, script);
         String::from_utf8_lossy(&out.stdout).lines().map(str::to_owned).collect()
     }
 
-    /// Writes a file in a host, and the directories it is in.
+    /// Writes a file on a host, creating its parent directories.
     pub fn write(&self, host: &str, path: &str, text: &str) {
         let script = "mkdir -p \"$(dirname \"$1\")\" && cat > \"$1\"";
         let mut command = self.command(&["exec", host, "--", "sh", "-c", script, "-", path]);
@@ -99,12 +103,12 @@ impl Bed {
         assert!(child.wait_with_output().expect("it ends").status.success(), "{path} of {host}");
     }
 
-    /// Starts a program in the background of a host, and again at each power-on.
+    /// Starts a program in the background on a host, and again at each boot.
     pub fn spawn(&self, host: &str, name: &str, options: &[&str], command: &[&str]) {
         self.run(&[&["spawn", host, name, "--enable"], options, &["--"], command].concat());
     }
 
-    /// Woodward on a host, with these trees and layers: name and text.
+    /// Starts woodward on a host with these trees and layers, each given as a name and a text.
     pub fn woodward(&self, host: &str, trees: &[(&str, String)]) {
         let etcd = HOSTS.map(|host| format!("\"http://{host}:2379\"")).join(", ");
         self.write(host, "/etc/woodward/woodward.toml", &format!("etcd = [{etcd}]\n"));
@@ -115,17 +119,17 @@ impl Bed {
         self.spawn(host, "woodward", &[], &[&program, "run"]);
     }
 
-    /// Starts one once.
+    /// Starts a program in the background on a host, but not again after a reboot.
     pub fn spawn_once(&self, host: &str, name: &str, command: &[&str]) {
         self.run(&[&["spawn", host, name, "--"], command].concat());
     }
 
-    /// etcd on all members, with 50 ms and 500 ms.
+    /// Starts etcd on all members, with a heartbeat interval of 50 ms and an election timeout of 500 ms.
     pub fn etcd(&self) {
         self.run(&["etcd", "start", "--heartbeat", "50", "--election", "500", "--quota", "16000000"]);
     }
 
-    /// Who leads etcd.
+    /// Returns the host that is etcd's leader.
     pub fn leader(&self) -> String {
         self.run(&["etcd", "leader", "--wait", "60"]).trim().to_owned()
     }
@@ -141,20 +145,20 @@ impl Bed {
         });
     }
 
-    /// Every etcd answers.
+    /// Returns whether all etcd members respond.
     pub fn all_of_etcd(&self) -> bool {
         self.run(&["etcd", "status"]).matches("etcd:leader").count() == 1
             && self.run(&["etcd", "status"]).matches("etcd:follower").count() == HOSTS.len() - 1
     }
 
-    /// What the witness has seen since then (seconds since 1970).
+    /// Returns the witness's verdicts for the time after `since`, in seconds since 1970.
     pub fn verdict(&self, since: f64) -> Vec<Judged> {
         let out = self.command(&["verdict", "--json", "--since", &since.to_string()]).output();
         let out = out.expect("the bed's program can be started");
         serde_json::from_slice(&out.stdout).unwrap_or_else(|error| panic!("{error}: {}", output(&out)))
     }
 
-    /// The last work of a group.
+    /// Returns the last write of a group.
     pub fn last(&self, group: &str) -> Option<Work> {
         let mut file = fs::File::open(self.file("witness.log")).ok()?;
         let length = file.metadata().ok()?.len();
@@ -169,17 +173,18 @@ impl Bed {
         })
     }
 
-    /// The host that works on a group, if it did so within the last half second.
+    /// Returns the last write of a group, if it happened within the last half second.
     pub fn active(&self, group: &str) -> Option<Work> {
         self.last(group).filter(|work| now() - work.at < 0.5)
     }
 
-    /// What was done to the hosts, one event a line.
+    /// Returns the harness's log of what was done to the hosts, one event per line.
     pub fn events(&self) -> String {
         fs::read_to_string(self.file("events.jsonl")).unwrap_or_default()
     }
 
-    /// Waits until there is an answer; fails with what it waited for and what all hosts said.
+    /// Polls `ask` until it returns true or a value. On timeout, panics with `what` and the logs of all
+    /// hosts.
     pub fn wait<A: Answer>(&self, what: &str, ask: impl Fn(&Bed) -> A) -> A::Of {
         let deadline = wait::Deadline::long();
         loop {
@@ -190,7 +195,7 @@ impl Bed {
         }
     }
 
-    /// What happened and what the daemons said of it.
+    /// Returns the harness's recent events and the end of each daemon's log.
     pub fn report(&self) -> String {
         let events = self.events();
         let events: Vec<&str> = events.lines().rev().take(20).collect();
@@ -222,7 +227,7 @@ impl Drop for Bed {
     }
 }
 
-/// What can be waited for: that something holds, or a value.
+/// The result of a poll: a `bool`, or an `Option` with a value.
 pub trait Answer {
     type Of;
     fn answer(self) -> Option<Self::Of>;
@@ -242,7 +247,7 @@ impl<T> Answer for Option<T> {
     }
 }
 
-/// Seconds since 1970.
+/// Returns the current time in seconds since 1970.
 pub fn now() -> f64 {
     SystemTime::now().duration_since(UNIX_EPOCH).expect("it is later than 1970").as_secs_f64()
 }

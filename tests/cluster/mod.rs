@@ -1,5 +1,6 @@
-//! A cluster of three hosts with real etcd and real daemons, in the bed of `tests/beds/cluster`: everything that may happen to
-//! a host happens, and a witness with the one true clock says whether two of them ever worked at once.
+//! Cluster tests with real etcd and real daemons, most of them on the three hosts of the harness in
+//! `tests/beds/cluster`. The tests inject host faults, and a witness with a single clock checks whether two
+//! hosts ever ran a group at once.
 
 mod alerts;
 mod apply;

@@ -1,5 +1,5 @@
-//! The rules of the cluster, one by one, in a small world: a register that answers at once, keepers and trees that do as
-//! they are told.
+//! Tests each rule of the cluster protocol in a small simulated world, where the store responds at once and
+//! keepers and trees are scripted.
 
 #[path = "cluster/rules/deadline.rs"]
 mod deadline;

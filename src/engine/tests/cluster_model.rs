@@ -1,23 +1,35 @@
-//! Every interleaving of a small cluster, with the same code that runs: the machine of `woodward_engine::cluster`, around it a
-//! register, keepers, and messages that may be late, lost or overtaken; hosts that freeze, lose power and boot, daemons that
-//! stand still, die and are resumed, trees that give up, people who ask. Time goes in steps of 50 ms (beat 1, hold 3, wait 4).
+//! A model checker that explores every interleaving of a small cluster. It runs the real state machine of
+//! `woodward_engine::cluster` against a model of the store and the keepers.
 //!
-//! In each state must hold: at most one node has a group running and able to act (but for the instant in which a frozen one
-//! wakes: its keeper looks at the clock first); a group starts only at its owner with its epoch; its owner changes only when
-//! nothing of it runs, by itself or by who ends its term; terms rise; every change has a reason. And what a search is for must
-//! happen in it: takeover, rejoin, handover, resume.
+//! Messages can be late, lost or reordered. Hosts freeze, lose power and boot. Daemons stall, die and are
+//! resumed. Trees give up, and operators send requests. Time advances in ticks of 50 ms (`beat` 1, `hold` 3,
+//! `wait` 4).
+//!
+//! These invariants are checked in every state:
+//!
+//! * At most one node has a group running and able to act. The exception is the instant in which a frozen
+//!   node wakes, before its keeper checks the clock.
+//! * A group starts only on its owner, with the current epoch.
+//! * A group's owner changes only when nothing of the group runs, and only through the owner or the node that
+//!   ends the owner's term.
+//! * Terms increase.
+//! * Every change has a reason.
+//!
+//! Each search must also reach the situation that it is meant to cover: a takeover, rejoin, handover or
+//! resume.
 //!
 //! ```text
-//! cargo test -p woodward-engine --test cluster_model -- --nocapture     numbers of states
-//! WOODWARD_DEPTH=3 cargo test ...                                       three more steps of time in every search
-//! WOODWARD_STATES=50000000 cargo test ...                               no search is cut short before so many
+//! cargo test -p woodward-engine --test cluster_model -- --nocapture     print the numbers of states
+//! WOODWARD_DEPTH=3 cargo test ...                                       add three ticks to every search
+//! WOODWARD_STATES=50000000 cargo test ...                               raise the limit on states
 //! ```
 //!
-//! What is not looked at: how long a start takes (at once, unless trees give up), notes that only people read (written at
-//! once), and of a node's late messages more than the newest beat, two answers and one transaction that was given up.
+//! The model leaves some things out. Starts are instant unless trees can give up, and display-only state is
+//! written at once. Of a node's late messages it keeps only the newest heartbeat, two responses and one
+//! timed-out transaction.
 //!
-//! A counter-example is the shortest there is, and is printed step by step: time, for each node the steps left to its
-//! keeper's deadline and what runs, and what happened. It is the same in every run.
+//! A counterexample is a shortest one and is the same in every run. Each printed step shows the time, each
+//! node's ticks until its deadline and its running groups, and the action.
 
 #[path = "cluster_model/broken.rs"]
 mod broken;
@@ -151,7 +163,7 @@ fn one_node_at_work_from_the_very_beginning() {
     check("from the beginning", &world(2, 1, Broken::Nothing), budget);
 }
 
-/// What brings each broken rule to light.
+/// Returns the faults that expose each mutation.
 fn trouble(broken: Broken) -> Budget {
     let moved =
         || vec![(0, Request::Move { group: name("g"), to: Some(name("b")), order: Order::default() })];
@@ -178,7 +190,7 @@ fn every_broken_rule_is_found_out() {
         let found = run(&format!("{broken:?}"), &world(2, 1, broken), trouble(broken));
         let wrong = found.wrong.unwrap_or_else(|| panic!("{broken:?}: nothing was found"));
         println!("{broken:?}: {wrong}");
-        // The same trouble does no harm to what is whole.
+        // The same faults must not break the unmodified protocol.
         let whole = search(&world(2, 1, Broken::Nothing), &trouble(broken), 20_000.min(4 * found.states));
         assert_eq!(whole.wrong, None, "{broken:?}");
     }

@@ -1,21 +1,29 @@
-//! Clusters of two to five nodes in virtual time, thousands of them: the machine of `woodward_engine::cluster` with random trees,
-//! preferences and rules, and everything that goes wrong. Hosts freeze, lose power and boot, clocks run up to 2 % apart,
-//! daemons and keepers stand still or die, requests and answers are late, lost, doubled or overtaken, watches lag, tear
-//! and stall, the store is away, trees give up, are late or stuck, people ask for anything. Then all is mended, and what
-//! should run must run.
+//! A randomized simulation of many clusters of two to five nodes in virtual time. It runs the state machine
+//! of `woodward_engine::cluster` with random trees, preferences and rules, and injects faults:
 //!
-//! What must hold (I1 to I8) is looked at after everything that happens (`judge.rs`); afterwards (`after.rs`): everything is active on
-//! exactly one node, on the best one where it comes back by itself; nothing moves any more; when a node dies its groups
-//! are taken over; a drained node becomes empty.
+//! * Hosts freeze, lose power and boot, and their clock rates are off by up to 2 %.
+//! * Daemons and keepers stall or die.
+//! * Requests and responses are late, lost, duplicated or reordered.
+//! * Watches lag, break and stall, and the store has outages.
+//! * Trees give up, start slowly or get stuck.
+//! * Operators send arbitrary requests.
+//!
+//! The invariants I1 to I8 are checked after every event (`judge.rs`). Then all faults are healed, and
+//! `after.rs` checks the recovery:
+//!
+//! * Every group is active on exactly one node, and on its preferred node if it has automatic failback.
+//! * Nothing moves any more.
+//! * When a node dies, its groups are taken over.
+//! * A drained node becomes empty.
 //!
 //! ```text
 //! cargo test -p woodward-engine --test cluster_sim                        250 seeds of each kind
-//! WOODWARD_WORLDS=20000 WOODWARD_SEED=1000 cargo test ...                 more of them, from another first one
-//! WOODWARD_TRACE=1234 cargo test ... NAME -- --nocapture                  one seed of the kind NAME, told
+//! WOODWARD_WORLDS=20000 WOODWARD_SEED=1000 cargo test ...                 more seeds, from another start
+//! WOODWARD_TRACE=1234 cargo test ... NAME -- --nocapture                  trace one seed of the test NAME
 //! ```
 //!
-//! A seed that fails is made smaller: faults are left out as long as it still fails. What is left is printed with its trace, and
-//! `WOODWARD_TRACE` does the same again.
+//! A failing seed is shrunk by removing faults for as long as it still fails. The result is printed with its
+//! trace, and `WOODWARD_TRACE` reproduces it.
 
 #[path = "cluster_sim/after.rs"]
 mod after;
@@ -37,7 +45,7 @@ fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|n| n.parse().ok())
 }
 
-/// Lives a plan to its end: what is wrong with it, what was told if it was to be, and how often groups moved.
+/// Runs a plan to its end. Returns the violation if any, the trace if `tell` is set, and the number of moves.
 fn live(plan: &Plan, tell: bool) -> (Option<String>, Vec<(u64, String)>, usize) {
     let mut world = World::new(plan.clone());
     world.judge.trace = tell.then(Vec::new);
@@ -56,12 +64,12 @@ fn live(plan: &Plan, tell: bool) -> (Option<String>, Vec<(u64, String)>, usize) 
     (wrong, world.judge.trace.take().unwrap_or_default(), world.judge.moves.len())
 }
 
-/// The kind of a complaint: what it is about, without names and numbers.
+/// Returns the first word of a violation, which identifies its kind without names and numbers.
 fn kind(wrong: &str) -> String {
     wrong.split(|c: char| c.is_whitespace()).next().unwrap_or_default().to_owned()
 }
 
-/// Leaves out faults as long as it fails in the same way.
+/// Removes faults from a plan for as long as it fails in the same way.
 fn shrink(mut plan: Plan, wrong: &str) -> Plan {
     let mut size = plan.faults.len().div_ceil(2).max(1);
     loop {

@@ -1,6 +1,10 @@
-//! A world of nodes around one register, with one clock, in which nothing takes longer than the test says.
+//! A simulated cluster: nodes around one store, with one clock. Every delay is set by the test.
 //!
-//! Checked at every step: at most one node runs a group, nothing runs without a term, epochs of a group only rise.
+//! These invariants are checked after every step:
+//!
+//! * At most one node runs a group.
+//! * Nothing runs without a lease.
+//! * The epochs of a group only increase.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,7 +28,7 @@ pub fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-/// A group that stays where it is, for 10 minutes away from where it gave up.
+/// Returns a group without failback, which avoids a node for 10 minutes after giving up there.
 pub fn group(group: &str, nodes: &str) -> Group {
     Group {
         name: name(group),
@@ -40,60 +44,61 @@ pub fn group(group: &str, nodes: &str) -> Group {
     }
 }
 
-/// One that goes back after 5 s of steady beats and 2 s of quiet, once in a minute.
+/// Adds automatic failback to a group: after 5 s of steady heartbeats and 2 s without restarts, at most once
+/// a minute.
 pub fn earned(group: Group, probe: bool) -> Group {
     let earned = Earned { steady: ms(5000), quiet: ms(2000), flap: Duration::from_secs(60), probe };
     Group { failback: Failback::Earned(earned), ..group }
 }
 
-/// What a tree does when it is started.
+/// How a simulated tree behaves when it is started.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Tree {
-    /// It is up after so many milliseconds.
+    /// The tree is up after this many milliseconds.
     Up(u64),
-    /// It gives up after so many.
+    /// The tree gives up after this many milliseconds.
     GivesUp(u64),
-    /// It never comes up.
+    /// The tree never comes up.
     Hangs,
 }
 
-/// One node, as the world sees it.
+/// One simulated node.
 pub struct Node {
     pub cluster: Cluster,
     pub config: Config,
-    /// It does nothing, and nothing reaches it.
+    /// Whether the node is frozen, so that it handles no events.
     pub frozen: bool,
-    /// Nothing goes from it to the register or back.
+    /// Whether the node is partitioned from the store.
     pub cut: bool,
-    /// Its keeper does not answer.
+    /// Whether the node's keeper has stopped responding.
     pub keeper_stopped: bool,
-    /// What runs: group, epoch, and whether it is being stopped.
+    /// The groups that run on the node, with their epochs.
     pub running: BTreeMap<Name, Epoch>,
-    /// What the keeper holds.
+    /// The term that the keeper holds, and its deadline once it is armed.
     pub term: Option<(Term, Option<Time>)>,
     greatest: Term,
     inbox: Vec<(Time, Event)>,
-    /// What watches have shown it.
+    /// The last revision that the node's watch has delivered.
     shown: u64,
     pub watches: bool,
     pub left: bool,
 }
 
-/// What one revision has changed.
+/// The changes of one revision.
 type Changes = Vec<(Key, Option<Value>)>;
 
-/// All of it.
+/// The nodes, the store and the clock, with a log of all events and effects.
 pub struct World {
     pub now: Time,
     pub nodes: BTreeMap<Name, Node>,
     pub register: Register,
     log: Vec<(u64, Changes)>,
     pub trees: BTreeMap<(Name, Name), Tree>,
-    /// What answers a transaction: `None`: as it is.
+    /// If set, this overrides the response to every transaction.
     pub answers: Option<Answer>,
-    /// What becomes of fencing.
+    /// The result of every fencing attempt.
     pub fence: Result<(), String>,
-    /// What becomes of probes; `None`: no answer.
+    /// The result of every probe and `before_move` command, or `None` for no response.
     pub probe: Option<Result<(), String>>,
     pub facts: Vec<(Time, Name, Fact)>,
     pub effects: Vec<(Time, Name, Effect)>,
@@ -101,7 +106,7 @@ pub struct World {
 }
 
 impl World {
-    /// Nodes that join at time 0, in this order, with all groups.
+    /// Boots the space-separated `nodes` in this order, each with all `groups`.
     pub fn new(nodes: &str, groups: &[Group]) -> World {
         let mut world = World::empty();
         for node in nodes.split(' ') {
@@ -126,12 +131,12 @@ impl World {
         }
     }
 
-    /// A node begins (anew, with nothing of before).
+    /// Boots a node with a fresh daemon and keeper.
     pub fn boot(&mut self, node: &str, groups: &[Group]) {
         self.boot_as(node, node, groups);
     }
 
-    /// One of some name, on a machine of its own.
+    /// Boots a node named `node` on `machine`, so that two machines can share a name.
     pub fn boot_as(&mut self, node: &str, machine: &str, groups: &[Group]) {
         let greatest = self.nodes.get(machine).map_or(Term(0), |node| node.greatest);
         let timing = Timing::NORMAL;
@@ -166,7 +171,7 @@ impl World {
         self.nodes.insert(name(node), node_);
     }
 
-    /// Power off.
+    /// Cuts the power of a node.
     pub fn kill(&mut self, node: &str) {
         let node = self.node(node);
         node.frozen = true;
@@ -178,7 +183,7 @@ impl World {
         self.nodes.get_mut(node).expect("a node of this world")
     }
 
-    /// The daemon of a node dies and the next one goes on with what it left.
+    /// Replaces a node's daemon with a new one, which resumes from the saved state.
     pub fn resume(&mut self, node: &str) {
         let now = self.now;
         let node = self.node(node);
@@ -195,7 +200,7 @@ impl World {
         self.settle();
     }
 
-    /// Asks and waits for the answer.
+    /// Sends a request to a node and runs until the response arrives.
     pub fn ask(&mut self, node: &str, request: Request) -> Result<(), String> {
         let id = ReqId(self.effects.len() as u64 + 1_000_000);
         self.tell(node, Event::Request { id, request });
@@ -212,7 +217,7 @@ impl World {
         panic!("no answer");
     }
 
-    /// Lets so many milliseconds pass.
+    /// Advances the clock by `millis` milliseconds.
     pub fn run(&mut self, millis: u64) {
         let end = Time(self.now.0 + millis);
         loop {
@@ -227,7 +232,7 @@ impl World {
         self.settle();
     }
 
-    /// Everything that happens now.
+    /// Handles all events that are due at the current time.
     fn settle(&mut self) {
         for turn in 0.. {
             assert!(turn < 10_000, "the world does not come to rest at {:?}", self.now);
@@ -242,7 +247,7 @@ impl World {
             if node.frozen {
                 continue;
             }
-            // The keeper looks at the clock first.
+            // The keeper's deadline takes priority over all other events.
             if let Some((term, Some(deadline))) = node.term
                 && deadline <= now
                 && !node.keeper_stopped
@@ -384,7 +389,7 @@ impl World {
             Effect::Fact(fact) => self.facts.push((now, me.clone(), fact)),
             Effect::Reply { .. } => {}
         }
-        // What went down by itself or when asked no longer runs.
+        // Drop the pending events of runs that have ended.
         let node = self.node(me);
         node.inbox.retain(|(_, event)| match event {
             Event::Up { group, epoch } | Event::Down { group, epoch, .. } => {
@@ -394,7 +399,7 @@ impl World {
         });
     }
 
-    /// The register counts on from beyond a revision: everything in it is as much newer, and whoever watches it has a gap.
+    /// Raises all revisions above `beyond`, as after a confirmed restore. Every watch reports a gap.
     pub fn raise(&mut self, beyond: u64) -> u64 {
         let by = beyond + 1000 - self.register.revision;
         self.register.entries.values_mut().for_each(|(revision, _)| *revision += by);
@@ -407,7 +412,7 @@ impl World {
         self.register.revision
     }
 
-    /// One transaction, as the register carries it out; the world may answer something else.
+    /// Applies a transaction to the store. The response may be overridden by `forced_answer`.
     pub fn commit(&mut self, transaction: Transaction) -> Answer {
         let mut keys = BTreeSet::new();
         for write in &transaction.writes {
@@ -442,14 +447,14 @@ impl World {
         self.answers.unwrap_or(Answer::Done(self.register.revision))
     }
 
-    /// Writes an owner past everybody.
+    /// Assigns a group to a node by writing directly to the store.
     pub fn give(&mut self, group: &str, node: &str) {
         let owner =
             Owner { node: Some(name(node)), from: None, why: Why::First, by: name("nobody"), since: 0 };
         self.put(Key::Owner(name(group)), Value::Owner(owner));
     }
 
-    /// Writes anything past everybody.
+    /// Writes directly to the store, bypassing the nodes.
     pub fn put(&mut self, key: Key, value: Value) {
         self.commit(Transaction { conditions: Vec::new(), writes: vec![Write::Put(key, value)] });
     }
@@ -458,7 +463,8 @@ impl World {
         let now = self.now;
         let mut at: BTreeMap<&Name, &Name> = BTreeMap::new();
         for (name, node) in &self.nodes {
-            // A frozen one is judged when it wakes: past its deadline it is killed before anything else.
+            // A frozen node past its deadline does not count, because its keeper kills everything as soon as
+            // it wakes.
             if node.frozen && node.term.is_none_or(|(_, deadline)| deadline.is_none_or(|at| at <= now)) {
                 continue;
             }
@@ -471,9 +477,9 @@ impl World {
         }
     }
 
-    // ------------------------------------------------------------------ what is
+    // Queries for assertions.
 
-    /// Where a group is up or coming up, and why.
+    /// Returns the node that owns a group in the store, and the reason.
     pub fn owner(&self, group: &str) -> (Option<&str>, Option<Why>) {
         match self.register.entries.get(&Key::Owner(name(group))) {
             Some((_, Value::Owner(Owner { node, why, .. }))) => (node.as_deref(), Some(why.clone())),
@@ -481,7 +487,7 @@ impl World {
         }
     }
 
-    /// The node on which a group runs.
+    /// Returns the node on which a group runs.
     pub fn runs(&self, group: &str) -> Option<&str> {
         self.nodes.iter().find(|(_, node)| node.running.contains_key(group)).map(|(name, _)| &**name)
     }
@@ -490,18 +496,18 @@ impl World {
         self.nodes[node].cluster.view()
     }
 
-    /// How many facts there are of a kind.
+    /// Counts the logged events that match the predicate.
     pub fn told(&self, is: impl Fn(&Fact) -> bool) -> usize {
         self.facts.iter().filter(|(_, _, fact)| is(fact)).count()
     }
 
-    /// How often the owner of a group was written.
+    /// Counts how often the owner of a group was written.
     pub fn given(&self, group: &str) -> usize {
         let key = Key::Owner(name(group));
         self.log.iter().filter(|(_, changes)| changes.iter().any(|(k, _)| *k == key)).count()
     }
 
-    /// When a group was last started.
+    /// Returns when a group was last started.
     pub fn started(&self, group: &str) -> Time {
         let starts = self.effects.iter().rev();
         let mut starts =

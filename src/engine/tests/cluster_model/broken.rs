@@ -1,37 +1,38 @@
-//! The machine with one rule taken away, by changing what goes in or comes out of it. Each must lead to something that
-//! must never be; else the search would not notice if the rule itself were lost.
+//! Mutations of the protocol. Each removes one rule by altering the state machine's input or output, and must
+//! lead to a violated invariant. Otherwise the search would not notice if the real rule were lost.
 
 use crate::cluster_world::keeper::Keeper;
 use woodward_engine::cluster::{Condition, Effect, Epoch, Event, Key, Name, Term, Timing, Value};
 use woodward_engine::time::Time;
 
-/// Which rule is broken.
+/// The rule that is deliberately broken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Broken {
-    /// The protocol as it is.
+    /// The unmodified protocol.
     Nothing,
-    /// The deadline is counted from the answer instead of from the sending: it counts for the newest beat.
+    /// The lease is counted from the response instead of from sending: a response is credited to the newest
+    /// heartbeat.
     FromTheAnswer,
-    /// The right to run lasts longer than others wait.
+    /// The lease lasts longer than the other nodes wait.
     HoldBeyondWait,
-    /// The takeover goes through though a beat has come meanwhile.
+    /// A takeover succeeds even though a heartbeat has arrived in the meantime.
     BlindTakeover,
-    /// A late answer revives a term whose deadline has passed.
+    /// A late response revives a term whose deadline has passed.
     AnswerRevives,
-    /// The keeper is armed past the deadline.
+    /// The keeper is armed with a later deadline than the lease allows.
     ArmedTooFar,
-    /// What an old revision says of the owner is believed.
+    /// A node trusts an outdated owner of a group.
     OldOwner,
-    /// A group is given away before everything of it is down.
+    /// A group is handed over before it has stopped completely.
     HastyHandover,
-    /// A group is started before it is bound to the deadline.
+    /// A group is started without being bound to the lease.
     StartBeforeBinding,
-    /// Others wait for one step only.
+    /// The other nodes wait only one tick before a takeover.
     Impatient,
 }
 
 impl Broken {
-    /// All that are.
+    /// All mutations except `Nothing`.
     pub const ALL: [Broken; 9] = [
         Broken::FromTheAnswer,
         Broken::HoldBeyondWait,
@@ -44,7 +45,7 @@ impl Broken {
         Broken::Impatient,
     ];
 
-    /// The rhythm of each node.
+    /// Returns the timing profile that each node uses.
     pub fn timing(self, timing: Timing) -> Timing {
         match self {
             Broken::HoldBeyondWait => Timing { hold: timing.wait + timing.beat, ..timing },
@@ -52,10 +53,11 @@ impl Broken {
         }
     }
 
-    /// What a daemon hears.
+    /// Alters an input event of a daemon.
     pub fn event(self, me: &Name, mut event: Event) -> Event {
         if self == Broken::Impatient {
-            // Of the others only: a node that reads something else of itself than it has said says it again.
+            // Alter only other nodes' entries, because a node that reads a wrong value for itself publishes
+            // its own again.
             let hurry = |key: &Key, value: &mut Value| match value {
                 Value::Epoch(member) if *key != Key::Epoch(me.clone()) => {
                     member.timing.wait = member.timing.beat;
@@ -77,7 +79,7 @@ impl Broken {
         event
     }
 
-    /// What a daemon asks for.
+    /// Alters an effect that a daemon requests.
     pub fn effect(self, mut effect: Effect) -> Effect {
         match &mut effect {
             Effect::Commit { transaction, beat: false, .. } if self == Broken::BlindTakeover => {
@@ -88,7 +90,7 @@ impl Broken {
         effect
     }
 
-    /// What a node reads.
+    /// Alters the entries that a node reads from the store.
     pub fn read(self, me: &Name, entries: &mut [(Key, u64, Value)]) {
         if self == Broken::OldOwner {
             for (_, _, value) in entries {
@@ -100,7 +102,7 @@ impl Broken {
         }
     }
 
-    /// The keeper is armed.
+    /// Arms the keeper, too far ahead under `ArmedTooFar`.
     pub fn arm(self, keeper: &mut Keeper, term: Term, deadline: Time, now: Time, timing: &Timing) -> bool {
         let armed = keeper.arm(term, deadline, now);
         if armed && self == Broken::ArmedTooFar {
@@ -109,7 +111,7 @@ impl Broken {
         armed
     }
 
-    /// The keeper takes in a group that starts.
+    /// Registers a starting group with the keeper, unbound under `StartBeforeBinding`.
     pub fn bind(self, keeper: &mut Keeper, group: &Name, epoch: Epoch, term: Term, now: Time) -> bool {
         let bound = keeper.bind(group, epoch, term, now);
         if bound && self == Broken::StartBeforeBinding {

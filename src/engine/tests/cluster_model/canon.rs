@@ -1,33 +1,33 @@
-//! States that differ in nothing but how late it is and how often the register was written are one state.
+//! Canonicalizes states, so that states which differ only in absolute time and revision numbers count as one.
 //!
-//! The machine compares revisions, ids and counters with each other and times with the present; it does nothing else with
-//! them. So a state is known by its `Debug` text, in which revisions stand as their ranks among all revisions of
-//! the state, ids and counters likewise, and times as distances from now.
+//! The state machine only compares revisions, IDs and counters with each other, and timestamps with the
+//! current time. So a state is identified by its `Debug` text, with revisions, IDs and counters replaced by
+//! their ranks and timestamps by their distance from now.
 
 use std::collections::hash_map::DefaultHasher;
 use std::fmt::{Debug, Write};
 use std::hash::{Hash, Hasher};
 
-/// How a number is read.
+/// How a number in the `Debug` text is canonicalized.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
-    /// Compared with now.
+    /// A timestamp, which is made relative to now.
     Time,
-    /// Compared with other terms.
+    /// A term, which is ranked among all terms.
     Term,
-    /// Compared with other revisions.
+    /// A revision, which is ranked among all revisions.
     Revision,
-    /// Compared with other ids of the same part.
+    /// An ID, which is ranked among the IDs of the same part.
     Id,
-    /// Beat counters.
+    /// A heartbeat counter, which is ranked among all of them.
     Beat,
-    /// Written down for people or for failback, which no search here uses.
+    /// A value that is only for display or for failback, which no search uses. It is ignored.
     Told,
-    /// As it stands.
+    /// A number that is used as it is.
     Plain,
 }
 
-/// The text of a part without its numbers, and these.
+/// The hash of a part's `Debug` text without its numbers, and those numbers with their classes.
 #[derive(Clone, Debug, Default)]
 pub struct Digest {
     text: (u64, u64),
@@ -47,7 +47,7 @@ fn class(word: &str, separator: u8) -> Class {
         "Epoch" | "Revision" | "revision" | "seen" | "accepted" | "under" | "Done" => Class::Revision,
         "id" | "number" | "answered" | "last_id" => Class::Id,
         "Beat" | "beat" => Class::Beat,
-        // `(12, Beat(7))` of a register's entries, `At(Beat("a"), 12)`.
+        // This matches store entries like `(12, Beat(7))` and conditions like `At(Beat("a"), 12)`.
         "" if separator == b'(' => Class::Revision,
         "At" => Class::Revision,
         _ => Class::Plain,
@@ -55,7 +55,7 @@ fn class(word: &str, separator: u8) -> Class {
 }
 
 impl Digest {
-    /// Of one part, by its `Debug` text.
+    /// Computes the digest of one part from its `Debug` text.
     pub fn new(part: &impl Debug) -> Digest {
         let mut text = String::with_capacity(4096);
         write!(text, "{part:?}").expect("a string takes everything");
@@ -78,7 +78,8 @@ impl Digest {
                 let number =
                     text[i..end].iter().fold(0u64, |n, d| n.wrapping_mul(10).wrapping_add((d - b'0').into()));
                 let separator = text[i - 1];
-                // `Name(12`, `name: 12`: the word before counts; after a comma the one that opened the tuple.
+                // In `Name(12` and `name: 12`, the preceding word determines the class. After a comma, the
+                // name of the enclosing tuple does.
                 let before = std::str::from_utf8(&text[word.clone()]).unwrap_or("");
                 let near = i - word.end <= 2;
                 let told = matches!(
@@ -111,7 +112,7 @@ impl Digest {
     }
 }
 
-/// The class of a number that no word stands before: by the word before the bracket it is in.
+/// Classifies a number that has no word directly before it, by the name before the enclosing bracket.
 fn tuple(text: &[u8], at: usize) -> Class {
     if text[at - 1] == b'(' {
         return Class::Revision;
@@ -131,7 +132,8 @@ fn tuple(text: &[u8], at: usize) -> Class {
     Class::Plain
 }
 
-/// Of a whole state: each part with its own present; nothing is told apart that lies longer ago than `past`.
+/// Returns the canonical key of a state from its parts, each with its own current time. Timestamps older than
+/// `past` count as equal.
 pub fn key<'a>(parts: impl Iterator<Item = (&'a Digest, u64)> + Clone, past: u64) -> u128 {
     let ranks = |class: Class| {
         let mut all: Vec<u64> = parts

@@ -1,9 +1,10 @@
-//! Daemons and keepers: they hear, and do what the machine asks for.
+//! The model of daemons and keepers: they feed events to the state machine and carry out its effects.
 
 use super::*;
 
 impl State {
-    /// A broken keeper: whenever an answer comes, it lets run what runs for another hold.
+    /// Implements the mutation `AnswerRevives`: every response extends the keeper's deadline by another lease
+    /// time.
     pub(super) fn revive(&mut self, world: &World, n: usize) {
         let deadline = self.clock(n) + TIMING.hold;
         if world.broken == Broken::AnswerRevives {
@@ -16,7 +17,8 @@ impl State {
         self.tell(world, n, Event::Down { group: group.clone(), epoch: run.epoch, how }, seen);
     }
 
-    /// A daemon begins: where another left off if the keeper still holds its term, else anew.
+    /// Starts a daemon. It resumes from the saved state if the keeper still holds that term, and otherwise
+    /// starts fresh.
     pub(super) fn born(&mut self, world: &World, n: usize, seen: &mut Seen) {
         let now = self.clock(n);
         let config = Config {
@@ -43,7 +45,7 @@ impl State {
         self.tell(world, n, Event::Tick, seen);
     }
 
-    /// What no node can be told any more is forgotten.
+    /// Discards the store's history that no watch needs any more.
     pub(super) fn forget(&mut self) {
         let needed = self.nodes.iter().filter_map(|node| node.get().watch.map(|Revision(at)| at)).min();
         let needed = needed.unwrap_or(self.store.get().register.revision);
@@ -52,7 +54,8 @@ impl State {
         }
     }
 
-    /// Lets a daemon hear something, and does what it asks for.
+    /// Feeds an event to a daemon and carries out its effects. The event is queued if the daemon is stalled
+    /// or frozen.
     pub(super) fn tell(&mut self, world: &World, n: usize, event: Event, seen: &mut Seen) {
         let now = self.clock(n);
         let node = self.nodes[n].change();
@@ -69,7 +72,8 @@ impl State {
         cluster.handle(now, 0, event, &mut effects);
         node.saved = cluster.saved();
         for effect in effects {
-            // The machine has a deadline of its own, too; here it is to be the keeper's alone.
+            // The state machine tracks the deadline too. For this mutation, only the keeper's deadline may
+            // count.
             if world.broken == Broken::AnswerRevives && matches!(effect, Effect::End { .. }) {
                 continue;
             }
@@ -84,7 +88,8 @@ impl State {
         match effect {
             Effect::Read => (node.reading, node.watch) = (true, None),
             Effect::Commit { id, transaction, beat } => {
-                // Of beats that were not carried out the newest is looked at, and two answers: the older ones are lost.
+                // To bound the state space, keep only the newest pending heartbeat and two responses. Older
+                // ones are lost.
                 let older = |flight: &&Flight| beat && flight.beat;
                 let asked =
                     node.flights.iter().filter(older).filter(|flight| flight.answer.is_none()).map(|f| f.id);
@@ -156,7 +161,7 @@ impl State {
         }
     }
 
-    /// A group is brought up: by its owner, with its token, bound to a deadline that stands.
+    /// Starts a group, and checks that this node owns it with this epoch and holds a valid lease.
     pub(super) fn start(
         &mut self,
         world: &World,

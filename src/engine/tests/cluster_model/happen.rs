@@ -1,9 +1,9 @@
-//! What follows from what happens.
+//! The transitions of the model.
 
 use super::*;
 
 impl State {
-    /// The state after it.
+    /// Returns the state after `act` and everything that follows from it immediately.
     pub fn after(&self, world: &World, act: &Act, seen: &mut Seen) -> State {
         let mut next = self.clone();
         next.happen(world, act, seen);
@@ -30,7 +30,7 @@ impl State {
                 if some_late && self.left.get().messages > 0 {
                     self.left.change().messages -= 1;
                 }
-                // Of what nobody waits for, the oldest is forgotten.
+                // Drop transactions that are so old that no node waits for them.
                 for n in 0..self.nodes.len() {
                     let oldest = self.clock(n).0 - 6 * TICK;
                     if self.node(n).flights.iter().any(|f| f.sent.0 < oldest) {
@@ -74,9 +74,9 @@ impl State {
                 let flights = &mut self.nodes[*n].change().flights;
                 let id = flights[*f].id;
                 flights[*f].given_up = true;
-                // A beat that is still on its way may as well be lost.
+                // A heartbeat that is still in flight can be treated as lost.
                 let gone = flights[*f].answer.is_some() || flights[*f].beat;
-                // One alone is done later than anybody hopes.
+                // Only one timed-out transaction may still be applied later.
                 flights.retain(|flight| flight.id == id || !flight.given_up);
                 if gone {
                     flights.retain(|flight| flight.id != id);

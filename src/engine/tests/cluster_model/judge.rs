@@ -1,9 +1,9 @@
-//! What must never be.
+//! The invariants of the model.
 
 use super::*;
 
 impl State {
-    /// The register takes a transaction; what it changes is judged.
+    /// Applies a transaction to the store, and checks the invariants on what it changes.
     pub(super) fn carry(
         &mut self,
         world: &World,
@@ -48,7 +48,8 @@ impl State {
                 }
                 Write::Put(Key::Epoch(of), Value::Epoch(member)) => {
                     let earlier = before.member(of);
-                    // A node that leaves in order ends its term itself, and says what has changed within it.
+                    // A node may rewrite its own entry in the same term, to leave cleanly or to publish a
+                    // change.
                     let own = of == me && member.fenced.as_ref().is_none_or(|by| by == me);
                     let rises =
                         earlier.is_none_or(|e: &Member| member.term > e.term || own && member.term == e.term);
@@ -63,7 +64,7 @@ impl State {
         answer
     }
 
-    /// A group gets another owner: nothing of it may be at work where it was.
+    /// Checks that a group is not running on its previous owner when the owner changes.
     pub(super) fn unmanned(&mut self, world: &World, group: &Name, was: Option<&Name>) {
         let Some(n) = world.names.iter().position(|name| Some(name) == was) else { return };
         let (node, now) = (self.node(n), self.clock(n));
@@ -78,7 +79,8 @@ impl State {
         }
     }
 
-    /// At most one node has a group running and able to act, but for the instant in which a frozen one wakes.
+    /// Checks that at most one node has a group running and able to act, except in the instant in which a
+    /// frozen node wakes.
     pub(super) fn judge(&mut self, world: &World) {
         for group in &world.groups {
             let at_work: Vec<usize> = (0..self.nodes.len())

@@ -1,24 +1,24 @@
-//! Breadth first through every state: the first thing that must never be is found by a shortest way.
+//! A breadth-first search over all states, which finds a shortest path to a violated invariant.
 
 use crate::state::{Act, Budget, Seen, State, World};
 use std::collections::HashMap;
 use std::fmt::Write;
 
-/// What a search has found.
+/// The result of a search.
 pub struct Found {
-    /// Different states.
+    /// The number of distinct states.
     pub states: usize,
-    /// Steps from the first state to the last.
+    /// The number of steps from the initial state to the deepest one.
     pub depth: usize,
-    /// What was left unlooked at, because there was too much.
+    /// Whether the search stopped at the limit on states.
     pub cut_short: bool,
-    /// What has happened on some way.
+    /// The situations that occurred on some path.
     pub seen: Seen,
-    /// What must never be, with the way to it.
+    /// The violated invariant and the path to it, if any.
     pub wrong: Option<String>,
 }
 
-/// Looks at every state that can be reached, `most` at most.
+/// Explores the reachable states, up to about `most` of them.
 pub fn search(world: &World, budget: &Budget, most: usize) -> Found {
     let first = State::new(world, budget);
     let mut known: HashMap<u128, u32> = HashMap::new();
@@ -58,7 +58,7 @@ pub fn search(world: &World, budget: &Budget, most: usize) -> Found {
     Found { states: known.len(), depth, cut_short: !layer.is_empty(), seen, wrong: None }
 }
 
-/// The way, a line for each step.
+/// Formats a counterexample, with one line for each step.
 fn tell(world: &World, budget: &Budget, way: &[Act], wrong: &str) -> String {
     let mut state = State::new(world, budget);
     let mut text = String::new();

@@ -1,4 +1,6 @@
-//! One state of a small cluster, what can happen in it, and what must never be.
+//! One state of the model, and the actions that are possible in it.
+//!
+//! The field names of [`Node`] and [`Budget`] appear in the `Debug` text that [`canon`] parses.
 
 mod daemon;
 mod happen;
@@ -20,44 +22,46 @@ use woodward_engine::cluster::{
 use woodward_engine::event::ReqId;
 use woodward_engine::time::Time;
 
-/// Milliseconds of a step of time: a node challenges so much later for each rank.
+/// The length of a tick in milliseconds. It equals the delay by which each further rank postpones a node's
+/// takeover attempt.
 pub const TICK: u64 = 50;
-/// Beat, hold and wait in steps.
+/// A timing profile with a `beat` of one tick, a `hold` of three and a `wait` of four.
 pub const TIMING: Timing = Timing::millis(TICK, 3 * TICK, 4 * TICK);
-/// What lies longer ago makes no difference.
+/// Timestamps that are older than this make no difference to a state.
 const PAST: u64 = 6 * TICK;
 
-/// How much of everything may go wrong, and for how long it is looked at.
+/// The limits of a search: how many faults of each kind may happen, and how much time may pass.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Budget {
-    /// From the very beginning; else from when every group is up.
+    /// Whether the search begins before any node has joined, instead of when every group is up.
     pub cold: bool,
-    /// Steps of time.
+    /// The number of ticks.
     pub ticks: u64,
-    /// Hosts that freeze.
+    /// The number of times that a host freezes.
     pub freezes: u8,
-    /// Daemons that stand still, their keepers awake.
+    /// The number of times that a daemon stalls while its keeper keeps running.
     pub naps: u8,
-    /// Hosts that lose power.
+    /// The number of power losses.
     pub crashes: u8,
-    /// Daemons that die alone.
+    /// The number of times that a daemon dies while its keeper survives.
     pub deaths: u8,
-    /// Trees that give up.
+    /// The number of times that a tree gives up.
     pub failures: u8,
-    /// Watches that tear.
+    /// The number of times that a watch breaks.
     pub tears: u8,
-    /// For each node, how many steps one of its messages may be late or, thereafter, lost; 0: all come at once.
+    /// For each node, the number of ticks that a message may be late before it times out. With 0, all
+    /// messages arrive at once.
     pub late: Vec<u64>,
     /// For each node, whether its watch may lag.
     pub lags: Vec<bool>,
-    /// In how many steps of time something may be on its way.
+    /// The number of ticks during which a message may be in flight.
     pub messages: u8,
-    /// What is asked, once each, at any moment.
+    /// Requests, each of which is sent to its node once, at any moment.
     pub requests: Vec<(usize, Request)>,
 }
 
 impl Budget {
-    /// Nothing goes wrong, and no time goes by.
+    /// Returns a budget with no faults and no ticks.
     pub fn none(nodes: usize) -> Budget {
         Budget {
             cold: false,
@@ -76,49 +80,50 @@ impl Budget {
     }
 }
 
-/// A transaction on its way.
+/// A transaction in flight.
 #[derive(Clone, Debug)]
 pub struct Flight {
     id: u64,
     transaction: Transaction,
     sent: Time,
-    /// The answer, when it has been carried out.
+    /// The response, once the store has applied the transaction.
     answer: Option<Answer>,
-    /// The node was told that nobody knows.
+    /// Whether the node has been told that the outcome is unknown.
     given_up: bool,
     beat: bool,
 }
 
 impl Flight {
-    /// What only people read is written at once.
+    /// Returns whether the transaction writes only display state. The model applies such a transaction at
+    /// once.
     fn is_note(&self) -> bool {
         self.transaction.writes.iter().all(|write| matches!(write, Write::Put(Key::State(_), _)))
     }
 }
 
-/// A revision, said so for [`canon`].
+/// A revision, wrapped so that [`canon`] recognizes it in the `Debug` text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Revision(u64);
 
-/// One host with keeper and daemon.
+/// One host with its keeper and daemon.
 #[derive(Clone, Debug)]
 pub struct Node {
-    /// The daemon; `None`: dead.
+    /// The daemon's state machine, or `None` if the daemon is dead.
     pub cluster: Option<Cluster>,
     pub keeper: Keeper,
     saved: Option<Saved>,
     power: bool,
-    /// Nothing of the host runs.
+    /// Whether the whole host is frozen.
     frozen: bool,
-    /// The daemon stands still.
+    /// Whether the daemon is stalled.
     naps: bool,
-    /// It woke in this very step.
+    /// Whether the host woke from a freeze in the current tick.
     woke: bool,
     reading: bool,
-    /// What its watch has told last.
+    /// The last revision that the watch has delivered.
     watch: Option<Revision>,
     flights: Vec<Flight>,
-    /// What keeper and trees have told while the daemon stood still.
+    /// The events that arrived while the daemon was stalled or frozen.
     inbox: Vec<Event>,
 }
 
@@ -131,7 +136,7 @@ impl Node {
     }
 }
 
-/// A part of a state: shared as long as it does not change, and read once.
+/// A copy-on-write part of a state, with its digest cached.
 #[derive(Clone)]
 struct Part<T>(Rc<(T, OnceCell<Digest>)>);
 
@@ -160,18 +165,19 @@ pub struct State {
     nodes: Vec<Part<Node>>,
     store: Part<Store>,
     left: Part<Budget>,
-    /// What must never be, and is.
+    /// The invariant that this state violates, if any.
     pub wrong: Option<String>,
 }
 
-/// What never changes in one search.
+/// The parameters that are fixed during one search.
 pub struct World {
     pub names: Vec<Name>,
     pub groups: Vec<Group>,
     pub broken: Broken,
 }
 
-/// Something that happens. Numbers: the node, and of its flights or groups which.
+/// A transition of the model. The first number is the index of the node, and the second the index of its
+/// in-flight transaction. For `Request` it is the index of the request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Act {
     Clock,
@@ -198,7 +204,7 @@ pub enum Act {
     Ask(usize),
 }
 
-/// What a search hopes to see.
+/// The situations that a search has reached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Seen {
     pub takeover: bool,
@@ -211,7 +217,8 @@ pub struct Seen {
 }
 
 impl State {
-    /// All hosts on, no daemon has read anything yet.
+    /// Returns the initial state. Unless the budget is `cold`, the cluster first runs without faults until
+    /// all groups are up.
     pub fn new(world: &World, budget: &Budget) -> State {
         let node = Node {
             cluster: None,
@@ -252,14 +259,14 @@ impl State {
         state
     }
 
-    /// By what it is known; see [`canon`].
+    /// Returns the key that identifies this state; see [`canon`].
     pub fn key(&self) -> u128 {
         let nodes = self.nodes.iter().enumerate().map(|(n, node)| (node.digest(), self.clock(n).0));
         let others = [(self.store.digest(), self.now), (self.left.digest(), self.now)];
         canon::key(nodes.chain(others), PAST)
     }
 
-    /// Hosts' clocks have nothing to do with each other.
+    /// Returns a host's clock. Each host has a different offset.
     fn clock(&self, n: usize) -> Time {
         Time(self.now + 1_000_000 * (n as u64 + 1))
     }
@@ -268,13 +275,14 @@ impl State {
         self.nodes[n].get()
     }
 
-    /// Whether nothing of a node's is late.
+    /// Returns whether all messages of a node arrive without delay.
     pub fn prompt(&self, n: usize) -> bool {
         let left = self.left.get();
         left.messages == 0 || left.late[n] == 0
     }
 
-    /// What a node does at once, if it has not just woken: then the order is anybody's.
+    /// Returns the action that a node performs immediately. For a node that has just woken, the search tries
+    /// all orders instead.
     fn at_once(&self, n: usize) -> Option<Act> {
         let (node, now) = (self.node(n), self.clock(n));
         if !node.awake() {
@@ -291,7 +299,8 @@ impl State {
         for (f, flight) in node.flights.iter().enumerate().filter(|(_, flight)| !flight.given_up) {
             match flight.answer {
                 None if late == 0 || flight.is_note() => return Some(Act::Carry(n, f)),
-                // That it was done and nobody heard of it is an answer that was given up before.
+                // A transaction that was applied but whose response was lost is covered by timing out first
+                // and applying it later.
                 Some(_) if late == 0 || !flight.beat => return Some(Act::Answer(n, f)),
                 _ if now.0 - flight.sent.0 >= late * TICK => return Some(Act::GiveUp(n, f)),
                 _ => {}
@@ -311,7 +320,7 @@ impl State {
         }
     }
 
-    /// Does what is done at once.
+    /// Applies immediate actions until none is left.
     pub fn settle(&mut self, world: &World, seen: &mut Seen) {
         let mut n = 0;
         while n < self.nodes.len() && self.wrong.is_none() {
@@ -326,7 +335,7 @@ impl State {
         }
     }
 
-    /// All that can happen now.
+    /// Returns all actions that are possible in this state.
     pub fn acts(&self) -> Vec<Act> {
         let mut acts: Vec<Act> = (0..self.nodes.len()).filter_map(|n| self.at_once(n)).collect();
         let left = self.left.get();
@@ -410,7 +419,8 @@ impl State {
 }
 
 impl Node {
-    /// The daemon is gone: what it had asked may still be carried out, and nobody hears of it.
+    /// Handles the death of the daemon. Its pending transactions may still be applied, but their responses
+    /// are lost.
     fn orphaned(&mut self) {
         (self.naps, self.reading, self.watch) = (false, false, None);
         self.inbox.clear();

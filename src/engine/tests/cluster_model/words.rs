@@ -1,9 +1,9 @@
-//! States and acts in words.
+//! Descriptions of states and actions for counterexamples.
 
 use super::*;
 
 impl State {
-    /// What an act is, in words.
+    /// Describes an action.
     pub fn say(&self, world: &World, act: &Act) -> String {
         let flight = |n: &usize, f: &usize| -> String {
             let flight = &self.node(*n).flights[*f];
@@ -49,7 +49,7 @@ impl State {
         }
     }
 
-    /// Time and what runs, in one line.
+    /// Describes the time and the running groups in one line.
     pub fn show(&self, world: &World) -> String {
         let start = 100 * TICK;
         let hosts = (0..self.nodes.len()).map(|n| {

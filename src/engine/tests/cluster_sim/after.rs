@@ -1,4 +1,4 @@
-//! What must be so when all is mended.
+//! The checks that run after all faults have been healed.
 
 use crate::cluster_world::keeper::Phase;
 use crate::world::World;
@@ -6,7 +6,8 @@ use woodward_engine::cluster::group::Failback;
 use woodward_engine::cluster::register::{Order, Why};
 use woodward_engine::cluster::{Group, Name, Request};
 
-/// Mends everything, waits, and looks; then lets a node die of which it was foreseen what follows, then drains one.
+/// Heals everything and checks that the cluster settles. Then it kills one node and drains one, checking the
+/// result each time.
 pub fn all_is_well_in_the_end(world: &mut World) {
     let order = Order { by: "mender".into(), text: None };
     for n in 0..world.hosts.len() {
@@ -18,7 +19,7 @@ pub fn all_is_well_in_the_end(world: &mut World) {
     for n in 0..world.hosts.len() {
         world.ask(n, Request::Restored);
     }
-    // Nothing else can be asked for as long as the register is older than what was seen of it.
+    // Other requests are refused until the restored store has been confirmed.
     at += 1000;
     world.live(at);
     for n in 0..world.hosts.len() {
@@ -50,32 +51,33 @@ pub fn all_is_well_in_the_end(world: &mut World) {
     }
 }
 
-/// Where a group is up.
+/// Returns the nodes on which a group is up.
 pub fn up_at(world: &World, group: &Name) -> Vec<usize> {
     let up = |n: &usize| world.hosts[*n].keeper.runs.get(group).is_some_and(|run| run.phase == Phase::Up);
     (0..world.hosts.len()).filter(up).collect()
 }
 
-/// Whether two groups must not share a node, by the word of either.
+/// Returns whether either group has an `apart` rule for the other.
 fn apart(one: &Group, other: &Group) -> bool {
     one.apart.contains(&other.name) || other.apart.contains(&one.name)
 }
 
-/// Whether two groups have anything to do with each other.
+/// Returns whether a group is involved in any `with` or `apart` rule.
 fn related(world: &World, group: &Group) -> bool {
     let of = |g: &Group| !g.with.is_empty() || !g.apart.is_empty();
     of(group)
         || world.plan.groups.iter().any(|g| g.with.contains(&group.name) || g.apart.contains(&group.name))
 }
 
-/// Whether a group could run on a node as things are, were it not for the one left out.
+/// Returns whether a group could run on `node` now. The node with the index `without` is unavailable.
 fn able(world: &World, group: &Group, node: &Name, without: Option<usize>) -> bool {
     let n = world.plan.nodes.iter().position(|name| name == node).expect("known");
     let free = |other: &Group| !apart(group, other) || !world.hosts[n].keeper.runs.contains_key(&other.name);
     Some(n) != without && world.plan.groups.iter().all(free)
 }
 
-/// Each group that can run is up on exactly one node, and on the best one if it comes back by itself.
+/// Checks that each group that can run is up. If `best`, a group with automatic failback must also be on its
+/// preferred node.
 fn in_the_end(world: &mut World, without: Option<usize>, best: bool) {
     let mut wrong = None;
     for group in &world.plan.groups {
@@ -86,7 +88,7 @@ fn in_the_end(world: &mut World, without: Option<usize>, best: bool) {
         }
         if let (Failback::Earned(_), false, true) = (&group.failback, related(world, group), best) {
             let home = world.plan.nodes.iter().position(|name| *name == group.nodes[0]).expect("known");
-            // Where a person has moved it, it stays.
+            // A group stays where an operator has moved it.
             let owner = world.store.register.owner(&group.name);
             let moved = owner.is_some_and(|(_, owner)| matches!(owner.why, Why::Moved(_)));
             if !moved && !at.is_empty() && !at.contains(&home) {
@@ -104,7 +106,7 @@ fn in_the_end(world: &mut World, without: Option<usize>, best: bool) {
     }
 }
 
-/// What was foreseen of a node's death happens.
+/// Kills a node and checks that its groups are taken over, then boots it and checks the failback.
 fn a_node_dies(world: &mut World, at: &mut u64) {
     let n = (world.plan.seed % world.hosts.len() as u64) as usize;
     let teller = (n + 1) % world.hosts.len();
@@ -124,14 +126,14 @@ fn a_node_dies(world: &mut World, at: &mut u64) {
     }
 }
 
-/// A drained node becomes empty, and everything that can run elsewhere does.
+/// Drains a node and checks that every group that can run elsewhere has left it.
 fn a_node_is_drained(world: &mut World, at: u64, order: Order) {
     let n = (world.plan.seed / 7 % world.hosts.len() as u64) as usize;
     let node = world.plan.nodes[n].clone();
     world.ask((n + 1) % world.hosts.len(), Request::Drain { node, order });
     world.live(at + 20_000);
     let mut stays: Vec<Name> = world.hosts[n].keeper.runs.keys().cloned().collect();
-    // Nothing is brought down for a place that does not exist.
+    // A group that has nowhere else to go is not stopped.
     stays.retain(|name| {
         let group = world.plan.groups.iter().find(|g| g.name == *name).expect("known");
         group.nodes.iter().any(|node| able(world, group, node, Some(n)))

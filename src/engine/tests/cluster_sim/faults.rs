@@ -1,4 +1,4 @@
-//! What goes wrong, carried out.
+//! Injects the faults of a plan.
 
 use super::{MS, Next, Progress, World};
 use crate::cluster_world::keeper::Phase;
@@ -51,7 +51,8 @@ impl World {
                 count(&mut self.store_away);
                 if !begins {
                     self.store.restore(self.backup.clone());
-                    // What began anew on it counts from there: tokens rise again from a person's word on.
+                    // Fencing tokens are only guaranteed to increase again once an operator has confirmed the
+                    // restore.
                     self.judge.forget_tokens();
                     self.tear_all();
                 }
@@ -94,7 +95,7 @@ impl World {
         }
     }
 
-    /// A person asks, if there is somebody who listens.
+    /// Sends an operator's request to a node, if its daemon is running.
     pub fn ask(&mut self, n: usize, request: woodward_engine::cluster::Request) {
         if self.hosts[n].power && self.hosts[n].daemon.is_some() {
             self.asked += 1;

@@ -1,4 +1,4 @@
-//! A host: its power, its daemon, which carries out what the machine asks for, and its keeper.
+//! A simulated host: its power, its keeper, and its daemon, which carries out the state machine's effects.
 
 use super::words::{is_of_beats, short, short_effect};
 use super::{MS, Next, Order, Progress, World};
@@ -6,7 +6,7 @@ use crate::cluster_world::keeper::{Keeper, Phase};
 use woodward_engine::cluster::{Cluster, Config, Down, Effect, Event, Name, Term};
 
 impl World {
-    /// The power is cut.
+    /// Cuts the power of a host.
     pub fn cut(&mut self, n: usize) {
         if self.hosts[n].power {
             self.keeper_dies(n);
@@ -16,7 +16,7 @@ impl World {
         }
     }
 
-    /// The host boots.
+    /// Boots a host that is off.
     pub fn boot(&mut self, n: usize) {
         if !self.hosts[n].power {
             self.hosts[n].power = true;
@@ -42,7 +42,7 @@ impl World {
         self.judge.died(n, life);
     }
 
-    /// A daemon that has left is started anew.
+    /// Restarts a daemon that has left the cluster.
     pub fn begin_again(&mut self, n: usize) {
         self.hosts[n].left = false;
         self.revive(n);
@@ -55,7 +55,7 @@ impl World {
         }
     }
 
-    /// What a node is told of itself.
+    /// Returns the configuration of a node.
     pub fn config(&self, n: usize) -> Config {
         let me = self.name(n);
         let groups = self.plan.groups.iter().filter(|group| group.nodes.contains(&me)).cloned().collect();
@@ -227,7 +227,8 @@ impl World {
         }
     }
 
-    /// The daemon's watch over its keeper: without an answer it kills by itself.
+    /// Simulates the daemon's monitoring of its keeper. If the keeper does not respond, the daemon kills the
+    /// groups itself.
     pub(super) fn ping(&mut self, n: usize) {
         let (now, life, keeper_life) = (self.clock(n), self.hosts[n].life, self.hosts[n].keeper_life);
         let hold = self.plan.timing.hold.as_micros() as u64;

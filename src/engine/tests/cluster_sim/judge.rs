@@ -1,4 +1,4 @@
-//! What must never be, looked at after everything that happens; and the account of what did.
+//! The invariants that are checked after every event, and the record of what has happened.
 
 use crate::plan::{Plan, What};
 use std::collections::BTreeMap;
@@ -7,10 +7,10 @@ use woodward_engine::cluster::register::{Register, Why};
 use woodward_engine::cluster::{Epoch, Fact, Group, Key, Name, Request, Transaction, Value, Write};
 use woodward_engine::event::ReqId;
 
-/// A group has got another owner.
+/// A change of a group's owner.
 #[derive(Clone, Debug)]
 pub struct Move {
-    /// Microseconds.
+    /// The time of the move in microseconds.
     pub at: u64,
     pub group: Name,
     pub from: Option<Name>,
@@ -18,23 +18,23 @@ pub struct Move {
     pub why: Why,
 }
 
-/// The account.
+/// Checks the invariants and records the history of a run.
 pub struct Judge {
     pub wrong: Option<String>,
-    /// What has happened, if it is kept.
+    /// The trace of the run, if tracing is enabled.
     pub trace: Option<Vec<(u64, String)>>,
     pub moves: Vec<Move>,
-    /// What was seen, for the sake of the whole.
+    /// The number of times that two `apart` groups were checked while both were running.
     pub kept_apart: u64,
     nodes: Vec<Name>,
     groups: Vec<Group>,
-    /// The greatest token each group was started with, and where.
+    /// The highest fencing token with which each group was started, and on which node.
     started: BTreeMap<Name, (Epoch, usize)>,
-    /// Each request: node, life, times answered.
+    /// For each request: the node, the incarnation of its daemon, and the number of responses.
     requests: BTreeMap<ReqId, (usize, u64, u32)>,
-    /// A person has said that failures shall be forgotten.
+    /// Whether the plan has a request that can override the avoidance of a failed node.
     forgiving: bool,
-    /// Something was started.
+    /// Whether a group has been started since the last check.
     pub stirred: bool,
 }
 
@@ -77,7 +77,7 @@ impl Judge {
         }
     }
 
-    // ---- requests
+    // Requests.
 
     pub fn asked(&mut self, id: ReqId, n: usize, life: u64) {
         self.requests.insert(id, (n, life, 0));
@@ -93,21 +93,21 @@ impl Judge {
         }
     }
 
-    /// Whoever waits for a daemon that died waits no more.
+    /// Drops the requests to a daemon that has died, because they will get no response.
     pub fn died(&mut self, n: usize, life: u64) {
         self.requests.retain(|_, (of, since, _)| *of != n || *since >= life);
     }
 
-    /// Everybody has got an answer.
+    /// Checks that every request has received a response.
     pub fn all_answered(&mut self) {
         if let Some(id) = self.requests.iter().find(|(_, (.., times))| *times == 0).map(|(id, _)| *id) {
             self.blame(|| format!("request {id:?} was never answered"));
         }
     }
 
-    // ---- starts
+    // Starts.
 
-    /// A group is started.
+    /// Checks that a group starts on its owner, with a fencing token that has not decreased.
     pub fn started(&mut self, register: &Register, n: usize, group: &Name, epoch: Epoch, waking: bool) {
         let me = self.nodes[n].clone();
         let owner = register.owner(group).map(|(at, owner)| (at, owner.node.clone()));
@@ -123,14 +123,15 @@ impl Judge {
         self.started.insert(group.clone(), (epoch, n));
     }
 
-    /// The store was restored.
+    /// Forgets the fencing tokens, because the store was restored.
     pub fn forget_tokens(&mut self) {
         self.started.clear();
     }
 
-    // ---- the register
+    // Writes to the store.
 
-    /// A transaction was done; `able` is what runs on each node and can act.
+    /// Checks a transaction that was applied. `able` lists, for each node, the groups that run there and can
+    /// act.
     pub fn changed(
         &mut self,
         at: u64,
@@ -170,7 +171,8 @@ impl Judge {
                 }
                 Write::Put(Key::Epoch(node), Value::Epoch(member)) => {
                     let earlier = before.member(node).map(|member| member.term);
-                    // A node that leaves in order ends its term itself, and says what has changed within it.
+                    // A node may rewrite its own entry in the same term, to leave cleanly or to publish a
+                    // change.
                     let own = member.fenced.is_none() || member.fenced.as_ref() == Some(&me);
                     if earlier.is_some_and(|e| e > member.term || e == member.term && !(own && *node == me)) {
                         self.blame(|| {
@@ -183,7 +185,7 @@ impl Judge {
         }
     }
 
-    /// What is told must be true.
+    /// Checks that the event for a broken group gives a reason.
     pub fn fact(&mut self, n: usize, fact: &Fact) {
         if let Fact::Broken { group, why } = fact
             && why.is_empty()
@@ -192,9 +194,10 @@ impl Judge {
         }
     }
 
-    // ---- who is at work
+    // Running groups.
 
-    /// Which nodes have which group at work.
+    /// Checks that no group runs on two nodes, and that `apart` groups share no node. `at_work` lists the
+    /// nodes that run each group.
     pub fn at_work(&mut self, at_work: &BTreeMap<Name, Vec<usize>>) {
         for (group, nodes) in at_work {
             if nodes.len() > 1 {
@@ -216,9 +219,10 @@ impl Judge {
         }
     }
 
-    // ---- how often
+    // The number of moves.
 
-    /// No group comes back to where it gave up before its time, and the whole of the moves is bounded by what has happened.
+    /// Checks that no group returns too early to a node where it gave up, and that the number of moves is
+    /// bounded by the faults and the time.
     pub fn moves_are_bounded(&mut self, faults: usize, seconds: u64) {
         let mut wrong = None;
         if !self.forgiving {

@@ -1,4 +1,4 @@
-//! The network and the store behind it.
+//! The simulated network and store.
 
 use super::words::short_transaction;
 use super::{MS, Next, World};
@@ -33,7 +33,7 @@ impl World {
         }
     }
 
-    /// A person has said that the store counts.
+    /// Applies an operator's confirmation of a restored store.
     pub(super) fn raise(&mut self, n: usize, life: u64, id: u64, beyond: u64) {
         let away = self.store_away > 0 || self.hosts[n].deaf > 0 || self.hosts[n].mute > 0;
         let answer = if away { Answer::Unknown } else { Answer::Done(self.store.raise(beyond)) };
@@ -44,7 +44,7 @@ impl World {
         self.soon(5 * MS, Next::Hear(n, life, Event::Answered { id, answer }));
     }
 
-    /// Nobody's watch goes on.
+    /// Breaks the watches of all nodes.
     pub(super) fn tear_all(&mut self) {
         for n in 0..self.hosts.len() {
             if self.hosts[n].watch.take().is_some() {
@@ -67,7 +67,7 @@ impl World {
             return;
         }
         if self.store_away > 0 {
-            // A proposal may hang and be done when there is a leader again.
+            // A proposal may hang, and be applied once there is a leader again.
             if self.random.chance(50) {
                 let at = self.now + 100 * MS + self.random.next() % (2000 * MS);
                 let transaction = transaction.clone();
@@ -150,7 +150,7 @@ impl World {
         self.at(at, Next::Hear(n, life, Event::Read { revision, entries }));
     }
 
-    /// The register has come: what has changed since is told after it.
+    /// Starts a watch for the changes after the snapshot at `revision`.
     pub(super) fn watch_from(&mut self, n: usize, revision: u64) {
         self.hosts[n].watch = Some(revision);
         self.poke(n);

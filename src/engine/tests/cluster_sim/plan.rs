@@ -1,4 +1,4 @@
-//! What a seed stands for: a cluster, its trees, its network, and what goes wrong when.
+//! The scenario that a seed generates: a cluster, its groups, and a schedule of faults.
 
 use crate::cluster_world::{group, name};
 use crate::random::Random;
@@ -8,100 +8,100 @@ use woodward_engine::cluster::group::{Earned, Failback, Fencing};
 use woodward_engine::cluster::register::Order;
 use woodward_engine::cluster::{Group, Name, Request, Timing};
 
-/// Everything that is drawn before the run.
+/// Everything that is chosen at random before a run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Of the run's own chances (delays, losses).
+    /// The seed for the random choices during the run, such as delays and losses.
     pub seed: u64,
     pub nodes: Vec<Name>,
     /// Parts per million by which each node's clock is fast.
     pub rates: Vec<i64>,
     pub timing: Timing,
     pub groups: Vec<Group>,
-    /// Milliseconds each group takes to start and to stop.
+    /// The milliseconds that each group takes to start and to stop.
     pub takes: Vec<(u64, u64)>,
-    /// In the order of time.
+    /// The faults, sorted by time.
     pub faults: Vec<Fault>,
-    /// Milliseconds until nothing goes wrong any more.
+    /// The time in milliseconds at which all faults have ended.
     pub heal: u64,
-    /// Milliseconds of the whole run.
+    /// The length of the whole run in milliseconds.
     pub end: u64,
 }
 
-/// Something goes wrong, or somebody asks for something.
+/// A fault or an operator's request, with its time.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Fault {
-    /// Milliseconds after the beginning.
+    /// The start, in milliseconds after the beginning of the run.
     pub at: u64,
-    /// Milliseconds it lasts.
+    /// The duration in milliseconds.
     pub lasts: u64,
     pub what: What,
 }
 
-/// What goes wrong; numbers are of nodes and groups.
+/// The kind of a fault. A `usize` is the index of a node or a group.
 #[derive(Clone, Debug, PartialEq)]
 pub enum What {
-    /// Nothing of the host runs.
+    /// The whole host freezes.
     Freeze(usize),
-    /// The daemon stands still.
+    /// The daemon stalls.
     Nap(usize),
-    /// The keeper stands still.
+    /// The keeper stalls.
     KeeperNap(usize),
-    /// The host is off.
+    /// The host is powered off.
     Power(usize),
-    /// The daemon dies; after that time there is another.
+    /// The daemon dies, and is restarted when the fault ends.
     Death(usize),
-    /// The keeper dies, and everything with it.
+    /// The keeper dies, together with the daemon and all services.
     KeeperDeath(usize),
-    /// What the node sends does not arrive.
+    /// The node's requests are lost.
     Deaf(usize),
-    /// What is sent to the node does not arrive.
+    /// The responses to the node are lost.
     Mute(usize),
-    /// It neither hears nor is heard.
+    /// The node is partitioned in both directions.
     Away(usize),
-    /// The store answers nobody.
+    /// The store responds to no node.
     StoreAway,
-    /// The same, and then it is as it was some time before.
+    /// The store has an outage, and is then restored from an earlier backup.
     Restored,
-    /// So many of a hundred messages are lost.
+    /// This percentage of the node's messages is lost.
     Loss(usize, u64),
-    /// Messages take up to so many milliseconds longer.
+    /// The node's messages take up to this many milliseconds longer.
     Slow(usize, u64),
-    /// The watch tears.
+    /// The node's watch breaks.
     Tear(usize),
-    /// The watch tells nothing.
+    /// The node's watch delivers nothing.
     Stall(usize),
     /// The group gives up wherever it runs.
     GiveUp(usize),
-    /// The group gives up on that node each time it is started there.
+    /// The group (first index) gives up each time it is started on the node (second index).
     Bad(usize, usize),
-    /// The group's starts take so many times longer.
+    /// The group's starts take this many times longer.
     Late(usize, u64),
-    /// What is stopped of the group does not end.
+    /// The group's processes do not exit when it is stopped.
     Stuck(usize),
-    /// A child of the group was restarted.
+    /// A child of the group is restarted.
     Restarted(usize),
-    /// The wall clock jumps by so many milliseconds.
+    /// The node's wall clock jumps by this many milliseconds.
     Wall(usize, i64),
-    /// Somebody asks on a node.
+    /// An operator sends a request to the node.
     Ask(usize, Request),
 }
 
-/// What kinds of trouble a run is made of.
+/// The kinds of faults that a run may contain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mix {
     /// Faults of all kinds.
     All,
-    /// Nothing freezes or stands still: what must never be is never, not even for an instant.
+    /// Nothing freezes or stalls, so the invariants must hold at every instant, without exception.
     Awake,
-    /// Trees and people only, on a network and hosts that work.
+    /// Only tree failures, requests and power losses; the network works.
     Calm,
-    /// Links that flap.
+    /// Only network links that flap.
     Flapping,
 }
 
 impl Plan {
-    /// What a seed stands for.
+    /// Generates the plan for a seed.
     pub fn new(seed: u64, mix: Mix) -> Plan {
         let mut r = Random::new(seed);
         let r = &mut r;
@@ -116,7 +116,8 @@ impl Plan {
         let heal = 15_000 + r.below(25_000) as u64;
         let mut faults: Vec<Fault> =
             (0..r.below(14)).map(|_| some_fault(r, mix, heal, n, &names, &nodes)).collect();
-        // A store from before a pause knows nothing of it: whoever starts anew then cannot know either.
+        // A backup from before a pause has no record of the pause, so a node that starts fresh afterwards
+        // cannot know about it.
         if faults.iter().any(|fault| fault.what == What::Restored) {
             faults.retain(|fault| !matches!(fault.what, What::Ask(_, Request::Pause { .. })));
         }
@@ -130,7 +131,7 @@ fn some_group(r: &mut Random, at: usize, names: &[Name], nodes: &[Name]) -> Grou
     for i in (1..of.len()).rev() {
         of.swap(i, r.below(i + 1));
     }
-    // A group that only some of the nodes may run; at least two.
+    // Some groups may run on only some of the nodes, but always on at least two.
     of.truncate(2.max(of.len() - r.below(2)));
     let mut group = group(&names[at], &of);
     group.failback = match r.below(3) {
@@ -205,7 +206,7 @@ fn some_fault(r: &mut Random, mix: Mix, heal: u64, n: usize, groups: &[Name], no
         }
     };
     match what {
-        // It takes longer than anybody's right to run lasts.
+        // A restore takes longer than any lease.
         What::Restored => {
             Fault { at: at.min(heal - 4000), lasts: lasts.max(4000).min(heal - at.min(heal - 4000)), what }
         }

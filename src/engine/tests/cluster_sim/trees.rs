@@ -1,4 +1,4 @@
-//! Trees that start, stop, give up and get stuck; fence agents.
+//! Simulated trees, which start, stop, give up and get stuck, and simulated fence agents.
 
 use super::{MS, Next, Progress, World};
 use crate::cluster_world::keeper::Phase;
@@ -12,7 +12,7 @@ impl World {
             return;
         }
         if !self.hosts[n].keeper.bind(group, epoch, term, now) {
-            // The right to run has ended a moment ago; that is told by itself.
+            // The lease ended a moment ago, and the daemon is notified of that separately.
             self.note(|| format!("n{} may not start {group} any more", n + 1));
             return;
         }
@@ -84,7 +84,7 @@ impl World {
             let off = self.hosts[n].power;
             self.cut(n);
             if off {
-                // Power comes back by itself.
+                // The power comes back automatically.
                 let life = self.hosts[n].life;
                 self.hosts[n].power = true;
                 let at = self.now + 3000 * MS;

@@ -1,4 +1,4 @@
-//! What happens, in short.
+//! Short descriptions of events and effects for the trace.
 
 use woodward_engine::cluster::{Answer, Effect, Event, Key, Transaction, Value, Write};
 
@@ -38,7 +38,7 @@ pub(super) fn short_transaction(transaction: &Transaction) -> String {
     writes.join(", ")
 }
 
-/// What happens all the time and is not told.
+/// Returns whether an event is routine heartbeat traffic, which the trace omits.
 pub(super) fn is_of_beats(event: &Event) -> bool {
     match event {
         Event::Changed { changes, .. } => changes.iter().all(|(key, _)| matches!(key, Key::Beat(_))),

@@ -1,4 +1,5 @@
-//! The cluster at work: hosts with keepers and daemons, trees, a network, the register; everything at its time.
+//! The discrete-event simulation: hosts with keepers and daemons, trees, a network and the store, on one
+//! virtual clock.
 
 mod faults;
 mod host;
@@ -19,14 +20,15 @@ use woodward_engine::cluster::{
 };
 use woodward_engine::time::Time;
 
-/// What happens at some time. The first number is the node, the second the life of its daemon or of its keeper.
+/// A scheduled simulation event. In most variants, the first number is the node and the second is the
+/// incarnation of its daemon or keeper.
 #[derive(Clone, Debug)]
 enum Next {
     Begin(usize),
     End(usize),
-    /// The daemon looks at its clock.
+    /// A timer of the daemon fires.
     Turn(usize, u64),
-    /// The keeper looks at its clock.
+    /// The keeper checks its deadline.
     Look(usize, u64),
     /// A transaction arrives at the store.
     Arrive {
@@ -35,34 +37,34 @@ enum Next {
         id: u64,
         transaction: Transaction,
         beat: bool,
-        /// The store's life and what it counted from, as far as the node knew.
+        /// The store's incarnation, and its revision offset as the node knew it.
         store: (u64, u64),
     },
-    /// A word that the store counts arrives there.
+    /// A confirmation of the restored store arrives at the store.
     Raise {
         node: usize,
         life: u64,
         id: u64,
         beyond: u64,
     },
-    /// The daemon hears something.
+    /// The daemon receives an input event.
     Hear(usize, u64, Event),
-    /// The daemon hears of a transaction, if it has not yet.
+    /// The daemon receives the outcome of a transaction, unless it already has one.
     Outcome(usize, u64, u64, Answer),
-    /// The register is read for a node.
+    /// A node's read arrives at the store.
     Reading(usize, u64),
-    /// A watch has something to tell.
+    /// A watch has changes to deliver.
     News(usize, u64),
-    /// The keeper gets an order.
+    /// The keeper receives a request.
     Order(usize, u64, Order),
-    /// A tree gets on: it is up, or down.
+    /// A tree comes up or goes down.
     Tree(usize, u64, usize, Epoch, Progress),
-    /// A daemon begins.
+    /// A daemon starts.
     Born(usize, u64),
-    /// The daemon looks whether its keeper still answers.
+    /// The daemon checks that its keeper still responds.
     Ping(usize, u64),
     Pong(usize, u64),
-    /// A fence agent does its work.
+    /// A fence agent runs.
     Fence {
         by: usize,
         life: u64,
@@ -86,19 +88,19 @@ enum Progress {
     Stopped,
 }
 
-/// One host.
+/// One simulated host. Each fault counter is the number of such faults that are active.
 pub struct Host {
     pub power: bool,
     pub frozen: u32,
     naps: u32,
     keeper_naps: u32,
-    /// Cut off: requests, answers; and the watch alone.
+    /// Network faults, which drop requests, drop responses, or stall only the watch.
     deaf: u32,
     mute: u32,
     stalled: u32,
     loss: u64,
     slow: u64,
-    /// Its clock when the run began, and how it runs.
+    /// The clock's value at the start of the run. `rate` is its drift in parts per million.
     offset: u64,
     rate: i64,
     wall: i64,
@@ -108,33 +110,33 @@ pub struct Host {
     pub daemon: Option<Cluster>,
     pub life: u64,
     saved: Option<Saved>,
-    /// Nothing is begun again by itself.
+    /// Whether the daemon has left the cluster, so that it is not restarted automatically.
     pub left: bool,
     open: Vec<u64>,
     watch: Option<u64>,
-    /// What the store counted from when it was last read.
+    /// The store's revision offset when this node last read it.
     base: u64,
     news_under_way: bool,
     waits: Option<(u64, u64)>,
     pong: u64,
-    /// What happens when it wakes.
+    /// The events that are deferred until the host, daemon or keeper resumes.
     held: Vec<Next>,
-    /// True time at which it last woke, microseconds.
+    /// The simulation time at which the host last woke, in microseconds.
     pub woke: u64,
 }
 
-/// Nodes, network and store on one virtual clock.
+/// The nodes, the network and the store, on one virtual clock.
 pub struct World {
     pub plan: Plan,
     random: Random,
-    /// Microseconds.
+    /// The simulation time in microseconds.
     pub now: u64,
     queue: BinaryHeap<Reverse<(u64, u64, usize)>>,
     what: Vec<Option<Next>>,
     pub hosts: Vec<Host>,
     pub store: Store,
     store_away: u32,
-    /// As the store was when something last went wrong.
+    /// The store's contents when the last fault began, from which a restore is made.
     backup: Register,
     late: Vec<u64>,
     stuck: Vec<u32>,
@@ -206,7 +208,7 @@ impl World {
         world
     }
 
-    /// Lives until `until` milliseconds, or until something is wrong.
+    /// Runs until the time `until` in milliseconds, or until an invariant is violated.
     pub fn live(&mut self, until: u64) {
         while let Some(Reverse((at, _, what))) = self.queue.peek().copied() {
             if at > until * MS || self.judge.wrong.is_some() {
@@ -238,14 +240,14 @@ impl World {
         self.at(at, next);
     }
 
-    /// A host's clock, milliseconds.
+    /// Returns a host's clock in milliseconds.
     pub fn clock(&self, n: usize) -> Time {
         let host = &self.hosts[n];
         let ran = self.now as i64 + self.now as i64 * host.rate / 1_000_000;
         Time((host.offset as i64 + ran) as u64 / MS)
     }
 
-    /// When a host's clock will show this.
+    /// Returns the simulation time at which a host's clock will show `time`.
     fn when(&self, n: usize, time: Time) -> u64 {
         let host = &self.hosts[n];
         let ran = (time.0 * MS + MS - 1).saturating_sub(host.offset) as i64;
@@ -308,7 +310,7 @@ impl World {
         }
     }
 
-    /// What stands still does it later.
+    /// Defers an event if its recipient is frozen or stalled, and otherwise returns it.
     fn held_up(&mut self, next: Next) -> Option<Next> {
         let (n, naps) = match &next {
             Next::Turn(n, _) | Next::Hear(n, ..) | Next::Outcome(n, ..) | Next::Reading(n, _) => {
@@ -330,7 +332,7 @@ impl World {
         self.hosts[n].woke = self.now;
         let life = self.hosts[n].keeper_life;
         self.soon(10 * MS, Next::Look(n, life));
-        // What was sent to the keeper comes in order, as over a socket, and before what is sent from now on.
+        // Requests to the keeper arrive in order, as over a socket, and before any new ones.
         for next in std::mem::take(&mut self.hosts[n].held) {
             match next {
                 Next::Order(..) => self.at(self.now, next),
@@ -341,16 +343,18 @@ impl World {
         self.soon(12 * MS, Next::Turn(n, life));
     }
 
-    /// It has not been awake for longer than a kill takes, and its deadline has passed.
+    /// Returns whether the host's deadline has passed but its groups cannot have been killed yet, for example
+    /// because it has only just woken.
     fn waking(&self, n: usize) -> bool {
         let host = &self.hosts[n];
-        // With the daemon gone too nobody is left who could kill; the gate and the address's lifetime end what it can do.
+        // If the keeper is stalled and the daemon is stalled or dead, no process can kill the group. The gate
+        // and the address lifetime then keep it from acting.
         let two = host.naps > 0 || host.daemon.is_none();
         host.keeper.due(self.clock(n))
             && (self.now - host.woke < 20 * MS && host.woke > 0 || host.keeper_naps > 0 && two)
     }
 
-    /// What runs there can act: its host is on and awake, and no keeper is just about to kill it.
+    /// Returns whether the groups on a host can act: the host is on and awake, and no kill is pending.
     pub fn able(&self, n: usize) -> bool {
         let host = &self.hosts[n];
         host.power && host.frozen == 0 && !self.waking(n)

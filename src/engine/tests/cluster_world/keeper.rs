@@ -1,49 +1,51 @@
-//! The keeper of a node, as far as a cluster relies on it: the process that holds the deadline and the groups, and kills.
+//! A model of a node's keeper: the process that holds the lease's deadline, and kills the groups when it
+//! passes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 use woodward_engine::cluster::{Epoch, Name, Term};
 use woodward_engine::time::Time;
 
-/// How far a group's processes are.
+/// The phase of a group's processes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// Being started.
+    /// The group is starting.
     Starting,
-    /// Ready.
+    /// The group is ready.
     Up,
-    /// Being stopped.
+    /// The group is stopping.
     Stopping,
 }
 
-/// The processes of a group.
+/// The running processes of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Run {
-    /// The token they were given.
+    /// The fencing token that the processes were given.
     pub epoch: Epoch,
-    /// Whose deadline kills them; `None`: nobody's (a broken keeper).
+    /// The term whose deadline kills the processes. It is `None` only in a mutation of the protocol.
     pub bound: Option<Term>,
-    /// How far.
+    /// The current phase.
     pub phase: Phase,
 }
 
-/// Holder of the deadline.
+/// The keeper's lease and the groups that are bound to it.
 #[derive(Clone, Debug, Default)]
 pub struct Keeper {
-    /// The term that stands.
+    /// The current term.
     pub term: Option<Term>,
-    /// No term up to this one is begun again.
+    /// The highest term so far. Only a higher one can begin.
     pub greatest: Term,
-    /// How far ahead a deadline may lie.
+    /// How far in the future a deadline may be.
     hold: Duration,
-    /// Of the term; `None`: never armed.
+    /// The deadline of the current term, or `None` if it has not been armed.
     pub deadline: Option<Time>,
-    /// What runs.
+    /// The running groups.
     pub runs: BTreeMap<Name, Run>,
 }
 
 impl Keeper {
-    /// Opens a term; whatever is left of an earlier one is killed. Refused if it is not greater than all before.
+    /// Begins a term and kills whatever is left of the previous one. Returns false if the term is not higher
+    /// than all before.
     pub fn begin(&mut self, term: Term, hold: Duration) -> bool {
         if term <= self.greatest {
             return false;
@@ -53,7 +55,7 @@ impl Keeper {
         true
     }
 
-    /// Moves the deadline; whether it did.
+    /// Moves the deadline. Returns false if that is refused.
     pub fn arm(&mut self, term: Term, deadline: Time, now: Time) -> bool {
         let stands = self.term == Some(term) && !self.due(now);
         if !stands || deadline <= now || deadline > now + self.hold {
@@ -63,19 +65,19 @@ impl Keeper {
         true
     }
 
-    /// A deadline of this term may lie so far ahead from now on.
+    /// Sets how far in the future a deadline of this term may be.
     pub fn lengthen(&mut self, term: Term, hold: Duration) {
         if self.term == Some(term) {
             self.hold = hold;
         }
     }
 
-    /// Whether the deadline has passed and nothing was done about it yet.
+    /// Returns whether the deadline has passed but the term has not been ended yet.
     pub fn due(&self, now: Time) -> bool {
         self.term.is_some() && self.deadline.is_some_and(|deadline| deadline <= now)
     }
 
-    /// Ends the term if it is this one: everything bound is killed. Whether it stood.
+    /// Ends `term` and kills all groups that are bound to it. Returns false if it is not the current term.
     pub fn end(&mut self, term: Term) -> bool {
         if self.term != Some(term) {
             return false;
@@ -85,7 +87,8 @@ impl Keeper {
         true
     }
 
-    /// Takes in a group that is started; refused without a right to run, or while something of it runs.
+    /// Binds a starting group to the lease. Returns false if there is no valid lease or the group is already
+    /// running.
     pub fn bind(&mut self, group: &Name, epoch: Epoch, term: Term, now: Time) -> bool {
         let right = self.term == Some(term) && self.deadline.is_some_and(|deadline| now < deadline);
         if !right || self.runs.contains_key(group) {

@@ -1,5 +1,5 @@
-//! What the model check and the simulation of a cluster have in common: the register and the keepers around the machine.
-#![allow(unused)] // Each of the two programs uses its part of it.
+//! The models of the store and the keeper, which the model checker and the simulation share.
+#![allow(unused)] // Each of the two test programs uses only part of this module.
 
 pub mod keeper;
 pub mod store;
@@ -8,12 +8,12 @@ use std::time::Duration;
 use woodward_engine::cluster::group::{Failback, Fencing};
 use woodward_engine::cluster::{Group, Name};
 
-/// A name.
+/// Converts a string to a `Name`.
 pub fn name(text: &str) -> Name {
     Name::from(text)
 }
 
-/// A group that asks for nothing special.
+/// Returns a group with no special rules.
 pub fn group(name: &Name, nodes: &[Name]) -> Group {
     Group {
         name: name.clone(),

@@ -1,25 +1,26 @@
-//! A linearizable register in memory, with revisions, transactions and the whole past: what etcd is to a cluster.
+//! A model of etcd: a linearizable in-memory store with revisions, transactions and a history of changes.
 
 use woodward_engine::cluster::{Answer, Condition, Key, Register, Transaction, Value, Write};
 
-/// What one revision has changed, as a watch tells it.
+/// The changes of one revision, as a watch delivers them.
 pub type Changes = Vec<(Key, Option<Value>)>;
 
-/// The register as it is, and how it came to be.
+/// The store's contents and their history.
 #[derive(Clone, Debug, Default)]
 pub struct Store {
-    /// As it is.
+    /// The current contents.
     pub register: Register,
-    /// Each revision with its changes; the oldest may have been forgotten.
+    /// Each revision with its changes. The oldest may have been discarded.
     pub past: Vec<(u64, Changes)>,
-    /// How often it was restored: what was on its way then is lost.
+    /// The number of restores. Transactions that were in flight during a restore are lost.
     pub life: u64,
-    /// How often it was made to count on from another revision: whoever has not read it since is refused.
+    /// The number of times that the revisions were raised. A node that has not reread the store since then is
+    /// refused.
     pub base: u64,
 }
 
 impl Store {
-    /// Carries a transaction out whole, or not at all.
+    /// Applies a transaction atomically.
     pub fn commit(&mut self, transaction: &Transaction) -> Answer {
         let holds = |Condition::At(key, at): &Condition| self.register.revision_of(key) == *at;
         if !transaction.conditions.iter().all(holds) {
@@ -46,7 +47,7 @@ impl Store {
                 Write::Delete(_) => {}
             }
         }
-        // As in etcd, what changes nothing makes no revision.
+        // As in etcd, a transaction that changes nothing creates no revision.
         if changes.is_empty() {
             return Answer::Done(self.register.revision);
         }
@@ -55,14 +56,14 @@ impl Store {
         Answer::Done(next)
     }
 
-    /// It is as it was.
+    /// Restores the contents from a backup.
     pub fn restore(&mut self, register: Register) {
         self.register = register;
         self.past.clear();
         self.life += 1;
     }
 
-    /// It counts on from beyond a revision, and all that is in it is as much newer.
+    /// Raises the revisions of the store and of all its entries above `beyond`.
     pub fn raise(&mut self, beyond: u64) -> u64 {
         let by = beyond + 1000 - self.register.revision.min(beyond);
         self.register.entries.values_mut().for_each(|(revision, _)| *revision += by);
@@ -72,18 +73,18 @@ impl Store {
         self.register.revision
     }
 
-    /// Everything in it.
+    /// Returns all entries.
     pub fn entries(&self) -> Vec<(Key, u64, Value)> {
         self.register.entries.iter().map(|(key, (at, value))| (key.clone(), *at, value.clone())).collect()
     }
 
-    /// The first change after a revision.
+    /// Returns the first change after `revision`.
     pub fn after(&self, revision: u64) -> Option<&(u64, Changes)> {
         let at = self.past.partition_point(|(of, _)| *of <= revision);
         self.past.get(at)
     }
 
-    /// Drops what nobody watches any more: everything up to `revision`.
+    /// Discards the history up to and including `revision`.
     pub fn forget(&mut self, revision: u64) {
         let at = self.past.partition_point(|(of, _)| *of <= revision);
         self.past.drain(..at);

@@ -1,4 +1,4 @@
-//! This node's own right to run.
+//! Tests of a node's own lease.
 
 use crate::play::*;
 use woodward_engine::cluster::{Absence, Answer, Effect, Event, Fact, Register, Request};
@@ -137,7 +137,7 @@ fn a_store_that_goes_back_ends_the_term_and_is_not_believed() {
     assert_eq!(world.runs("db"), None);
     assert_eq!(world.told(|fact| matches!(fact, Fact::StoreOlder { .. })), 2, "by each once");
     assert!(matches!(world.view("h1").absence, Some(Absence::StoreOlder { .. })));
-    // A person has set the store beyond what was seen.
+    // An operator raises the store's revision above all that the nodes have seen.
     world.register.revision += 1_000_000;
     world.run(20_000);
     assert!(world.runs("db").is_some());
@@ -172,7 +172,7 @@ fn what_others_may_still_run_by_the_old_store_keeps_the_restored_one_from_counti
     let old = world.register.clone();
     world.ask("h2", Request::Pause { lasts: ms(60_000), order: order() }).expect("all are there");
     world.run(5000);
-    // h1 runs on without hearing of anything; etcd is restored from before the pause.
+    // h1 is partitioned and keeps running. etcd is restored from a backup that predates the pause.
     world.node("h1").cut = true;
     world.register = old;
     world.tell("h2", Event::Lost);

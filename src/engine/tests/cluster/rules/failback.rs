@@ -1,10 +1,11 @@
-//! Back to a better node.
+//! Tests of failback to a preferred node.
 
 use crate::play::*;
 use woodward_engine::cluster::group::Failback;
 use woodward_engine::cluster::register::{Probe, Why};
 use woodward_engine::cluster::{Event, Fact, Group, Key, Request, Value};
 
+/// Returns a world in which `db` has failed over to h2, and the preferred node h1 has just rebooted.
 fn returned(db: Group) -> World {
     let groups = [db];
     let mut world = World::new("h1 h2", &groups);
@@ -133,7 +134,8 @@ fn an_old_answer_of_a_probe_does_not_count() {
     let mut world = returned(earned(group("db", "h1 h2"), true));
     world.probe = None;
     world.run(6000);
-    // It answers just when the group has ceased to be quiet, and that lasts.
+    // The result arrives just after a restart in the group, and the restarts continue until the result is
+    // stale.
     let epoch = world.nodes["h2"].running[&name("db")];
     world.tell("h2", Event::Restarted { group: name("db") });
     let answer = Probe { node: name("h1"), epoch, result: Some(Ok(())) };

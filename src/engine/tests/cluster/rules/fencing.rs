@@ -1,4 +1,4 @@
-//! Power fencing before a takeover.
+//! Tests of power fencing before a takeover.
 
 use crate::play::*;
 use woodward_engine::cluster::register::Why;
@@ -107,7 +107,7 @@ fn a_node_that_lost_its_power_after_it_was_back_is_given_time_to_boot() {
 
 #[test]
 fn a_node_that_was_back_too_late_and_lost_its_power_again_is_given_longer_to_boot() {
-    // It is back while the agent is at work, and loses its power.
+    // The node rejoins while the fence agent is running, and then loses power.
     let back_too_late = |world: &mut World, fenced: usize| {
         while fences(world) < fenced {
             world.run(10);
@@ -123,7 +123,7 @@ fn a_node_that_was_back_too_late_and_lost_its_power_again_is_given_longer_to_boo
         let mut world = world(Fencing::Required);
         let first = back_too_late(&mut world, 1);
         let took = back_too_late(&mut world, 2).since(first).as_millis() as u64;
-        // As slow as before.
+        // The node takes as long to boot as before.
         world.run(took + 1000);
         assert_eq!((fences(&world), world.owner("db").0), (2, Some("h1")), "it still boots");
         world.node("h1").frozen = !comes_back;
@@ -188,7 +188,7 @@ fn a_persons_word_about_a_dead_node_reaches_whoever_waits_for_it() {
     world.ask("h3", Request::Confirm { node: name("h1"), order: order() }).expect("it is dead");
     world.run(500);
     assert_eq!(world.runs("db"), Some("h2"));
-    // The word was about that death, and no other.
+    // The confirmation applies only to that failure, not to a later one.
     world.boot("h1", &[Group { fencing: Fencing::Required, ..group("db", "h2 h1") }]);
     world.run(10_000);
     world.kill("h2");

@@ -1,11 +1,11 @@
-//! What is foreseen of the death of nodes is what happens when they die.
+//! Tests that the preview of a node failure matches what really happens.
 
 use crate::play::*;
 use crate::random::Random;
 use woodward_engine::cluster::register::Why;
 use woodward_engine::cluster::{Group, Request};
 
-/// Groups with lists of nodes in any order, some of which are apart or wanted together.
+/// Returns groups with random node lists, some of which have `apart` or `with` rules.
 fn groups(random: &mut Random, nodes: &[&str]) -> Vec<Group> {
     let names = ["a", "b", "c", "d", "e"];
     let mut groups = Vec::new();
@@ -58,8 +58,8 @@ fn what_is_foreseen_of_a_death_happens() {
                     moved += 1;
                     assert_eq!(now, found.to.as_deref().ok(), "seed {seed}, {}: {foreseen:#?}", group.name);
                 }
-                // What could not leave a drained node may be able to now: a death makes room, too. And who is wanted together
-                // with one that has moved may follow it: neither is foreseen.
+                // The preview does not cover two side effects. A failure can make room for a group that could
+                // not leave a drained node, and a group with a `with` rule may follow one that has moved.
                 (Some(node), None) if drained == Some(node) => {}
                 (Some(_), None) if matches!(world.owner(&group.name).1, Some(Why::Follows(_))) => {}
                 (before, found) => {

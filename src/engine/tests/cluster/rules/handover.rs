@@ -1,4 +1,4 @@
-//! Groups that leave a node which is alive.
+//! Tests of groups that leave a live node.
 
 use crate::play::*;
 use woodward_engine::cluster::register::Why;
@@ -49,7 +49,7 @@ fn a_group_stays_if_what_is_done_before_a_move_fails_and_that_is_tried_once_for_
     world.ask("h2", Request::Drain { node: name("h1"), order: order() }).expect("it can");
     world.run(60_000);
     assert_eq!(world.told(refused), 3, "said once more, it is tried once more");
-    // Mended, and asked for anew.
+    // The command is fixed, and the move is requested again.
     world.probe = Some(Ok(()));
     world.ask("h2", Request::Move { group: name("db"), to: None, order: order() }).expect("it can");
     world.run(2000);
@@ -58,7 +58,7 @@ fn a_group_stays_if_what_is_done_before_a_move_fails_and_that_is_tried_once_for_
 
 #[test]
 fn a_refused_move_that_is_asked_for_again_behind_a_gap_is_tried_again() {
-    // Asked for again after the refusal, and while it is not known yet what comes of the first one.
+    // The move is requested again after the refusal, or while the first result is still pending.
     for after in [200, 0] {
         let mut world = World::new("h1 h2", &[Group { prepares: true, ..group("db", "h1 h2") }]);
         world.run(5000);
@@ -101,7 +101,7 @@ fn when_all_have_given_up_it_is_broken_and_told_once() {
     assert!(matches!(world.owner("db"), (None, Some(Why::Broken(_)))), "{:?}", world.owner("db"));
     assert_eq!(world.told(|fact| matches!(fact, Fact::Broken { .. })), 1);
     assert_eq!(world.given("db"), 3, "first here, then there, then nobody");
-    // One is able again.
+    // One node can run the group again.
     world.trees.insert((name("h2"), name("db")), Tree::Up(100));
     world.ask("h1", Request::Forgive { group: name("db"), node: Some(name("h2")) }).expect("it is mended");
     world.run(1000);

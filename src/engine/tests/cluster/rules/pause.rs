@@ -1,4 +1,4 @@
-//! Services that run on without the store.
+//! Tests of pauses, during which services keep running without the store.
 
 use crate::play::*;
 use woodward_engine::cluster::{Event, Fact, Request, Timing};
@@ -11,7 +11,7 @@ fn paused(lasts: u64) -> World {
     world
 }
 
-/// The pause has cost nothing, and the group is taken over as soon as ever.
+/// Asserts that the pause has ended no lease, and that a takeover is as fast as before the pause.
 fn is_as_before(world: &mut World) {
     assert_eq!(world.told(|fact| matches!(fact, Fact::TermOver { .. })), 0);
     let told = world.register.member(&name("h1")).expect("it is a member").timing;
@@ -62,7 +62,7 @@ fn one_that_is_cut_off_when_the_pause_is_lifted_is_not_taken_over_before_its_end
     world.ask("h2", Request::Maintain { on: false, order: order() }).expect("a word");
     world.run(12_000);
     assert_eq!((world.runs("db"), world.given("db")), (Some("h1"), 1));
-    // It is known to be off: nobody waits any longer.
+    // Once the node is confirmed to be off, the takeover no longer waits.
     world.kill("h1");
     world.ask("h2", Request::Confirm { node: name("h1"), order: order() }).expect("nobody hears of it");
     world.run(500);

@@ -1,4 +1,4 @@
-//! Who gets a group that has nobody, and which of several nodes.
+//! Tests of placement: which node gets a group that has no owner.
 
 use crate::play::*;
 use woodward_engine::cluster::register::Why;
@@ -133,7 +133,7 @@ fn of_two_apart_that_were_given_to_a_node_at_once_one_goes_on() {
     let groups = [group("a", "h1 h2"), b];
     let mut world = World::new("h1 h2", &groups);
     world.run(4000);
-    // As if another had decided at the same time, not knowing of it.
+    // This simulates a concurrent decision by a node that did not know about the other group.
     world.kill("h2");
     world.give("b", "h1");
     world.boot("h2", &groups);

@@ -1,4 +1,4 @@
-//! Changes of the configuration within a term.
+//! Tests of configuration changes while a node holds a lease.
 
 use crate::play::*;
 use woodward_engine::cluster::{Config, Effect, Event, Fact, Request, Timing};

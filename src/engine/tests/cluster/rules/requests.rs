@@ -1,4 +1,4 @@
-//! What people are answered.
+//! Tests of the responses to operators' requests.
 
 use crate::play::*;
 use woodward_engine::cluster::register::{Why, Wish};
@@ -36,7 +36,7 @@ fn without_a_register_everything_is_refused() {
 fn who_is_answered_is_shown_what_came_of_it_and_not_what_was_before() {
     let mut world = World::new("h1 h2", &[group("db", "h1 h2")]);
     world.run(5000);
-    // The watch of the node that is asked is late.
+    // The watch of the node that receives the request is lagging.
     world.node("h2").watches = false;
     world.ask("h2", Request::Move { group: name("db"), to: None, order: order() }).expect("it can");
     let known = world.view("h2").register;
@@ -136,7 +136,7 @@ fn a_node_that_is_gone_for_good_is_taken_out_of_the_register() {
 #[test]
 fn what_only_a_removed_node_had_a_tree_of_goes_with_it() {
     let mut world = World::empty();
-    // More than a store forgets at once, with all that is noted of them.
+    // These groups have more keys than one transaction can delete.
     let old: Vec<String> = (0..290).map(|n| format!("old{n}")).collect();
     world.boot("h1", &old.iter().map(|name| group(name, "h1")).collect::<Vec<_>>());
     world.boot("h2", &[group("db", "h2")]);

@@ -1,4 +1,4 @@
-//! What becomes of the groups of a node that died.
+//! Tests of taking over the groups of a dead node.
 
 use crate::play::*;
 use woodward_engine::cluster::register::Why;

@@ -1,4 +1,4 @@
-//! Any event in any state.
+//! Fuzzes the cluster engine with any event in any state.
 
 use crate::play::*;
 use woodward_engine::cluster::register::Phase;
@@ -9,7 +9,7 @@ use woodward_engine::cluster::{
 };
 use woodward_engine::{ReqId, Time};
 
-/// Numbers that repeat with their seed.
+/// A seeded xorshift generator for random values and events.
 struct Dice(u64);
 
 impl Dice {
@@ -51,7 +51,7 @@ impl Dice {
         if self.below(2) == 0 { Ok(()) } else { Err("?".into()) }
     }
 
-    /// A key with a value of its kind, or nearly always.
+    /// Returns a random change of a key. The value almost always has the right type for the key.
     fn entry(&mut self, revision: u64) -> (Key, Option<Value>) {
         let (node, group) = (self.node(), self.group());
         let epoch = Epoch(self.below(revision + 2));
@@ -106,7 +106,8 @@ impl Dice {
         }
     }
 
-    /// Something that fits what was asked for, most of the time, and something that does not.
+    /// Returns a random event. It usually responds to one of the recent effects in `asked`, and is otherwise
+    /// unrelated.
     fn event(&mut self, asked: &[Effect], revision: &mut u64) -> Event {
         let (group, epoch) = (self.group(), Epoch(self.below(*revision + 2)));
         let how = self.one(&[Down::Asked, Down::Done, Down::Stopped, Down::GaveUp("?".into())]);
@@ -208,7 +209,7 @@ fn any_event_in_any_state_is_answered_and_the_clock_goes_on() {
             asked
                 .extend(effects.into_iter().filter(|e| !matches!(e, Effect::Fact(_) | Effect::Reply { .. })));
             asked.drain(..asked.len().saturating_sub(12));
-            // Ticks alone come to rest: each moment that is named lies ahead of the one before.
+            // Repeated ticks must settle: the next deadline has to move into the future.
             for turn in 0.. {
                 assert!(turn < 50, "seed {seed}: does not come to rest at {now:?}: {cluster:#?}");
                 if cluster.next_deadline().is_none_or(|at| at > now) {

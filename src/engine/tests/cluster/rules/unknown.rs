@@ -1,4 +1,4 @@
-//! Answers that nobody knows, doubled or late: never twice, and never nothing.
+//! Tests of responses that are lost, duplicated or late. Each action must still happen exactly once.
 
 use crate::play::*;
 use woodward_engine::cluster::register::Why;
