@@ -1,10 +1,11 @@
-//! The account of a supervisor whose children somebody else restarts: systemd, where a tree has become units.
+//! The restart budget of a supervisor whose tree was converted to systemd units.
 //!
-//! That one restarts who has crashed, with whom it takes along, and asks before each start. [`Account::notice`] takes in
-//! who was restarted since, [`Account::answer`] says what becomes of a start. The first of a group is asked before any of
-//! it starts, so the restart that is one too many is not carried out.
+//! systemd restarts a crashed child and its restart group, but asks for permission before each start.
+//! [`Account::notice`] records the restarts since the last call, and [`Account::answer`] decides whether a
+//! start may proceed. The first member of a restart group asks before any member starts, so a restart that
+//! exceeds the limit never happens.
 //!
-//! An account lasts as long as its supervisor runs and is kept as text in between.
+//! An [`Account`] lasts as long as its supervisor runs, and is stored as text between calls.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display};
@@ -15,120 +16,126 @@ use crate::restart::{self, Window};
 use crate::spec::{Backoff, Exhausted, Limit, Restart};
 use crate::time::Time;
 
-/// Seconds and how many restarts there were in each, oldest first.
+/// Pairs of a second and the number of restarts in that second, oldest first.
 type Runs = Vec<(u64, u32)>;
 
-/// What a supervisor knows of the restarts below it.
+/// The restart budget of one supervisor, with the restart history of its children.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Account {
-    /// Nothing below it starts any more.
+    /// The restart limit was exceeded, so no child may start any more.
     pub over: bool,
-    /// Its end has been asked for.
+    /// The supervisor has already been asked to stop.
     pub closing: bool,
     /// Restarts that count against the supervisor.
     restarts: Runs,
-    /// How many crashes there were; each has its number.
+    /// The number of crashes so far. Crashes are numbered in sequence.
     crashes: u64,
     members: BTreeMap<String, Member>,
 }
 
-/// A child that has been started.
+/// The restart history of a child that has been started.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Member {
     terms: Terms,
-    /// So many restarts have been taken in.
+    /// The value of systemd's restart counter that was recorded last.
     counted: u32,
-    /// When it was last allowed to start.
+    /// When the child was last allowed to start.
     begun: Time,
-    /// Restarts since it was quiet.
+    /// The number of restarts since the backoff was last reset.
     tries: u32,
-    /// Restarts of its own account.
+    /// Restarts that count against the child's own limit.
     restarts: Runs,
-    /// Number of its last crash, when that was, and until when its restart waits.
+    /// The number of the child's last crash.
     crash: u64,
+    /// When the last crash happened.
     at: Time,
+    /// When the backoff after the last crash ends.
     until: Time,
-    /// The number of the last crash when it was last asked about.
+    /// The supervisor's crash count when the child last asked to start.
     answered: u64,
-    /// It has been ready.
+    /// The child has been ready at least once.
     up: bool,
     parked: bool,
 }
 
-/// What is said of a child's restarts.
+/// The restart policy of a child.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Terms {
-    /// More restarts than this within so many seconds are too many for its supervisor; `None`: it does not count.
+    /// The supervisor's restart limit, as a number of restarts and a period in seconds. `None` means that
+    /// restarts are not counted.
     pub intensity: Option<(u32, u32)>,
-    /// How long a restart waits.
+    /// The delay between restarts.
     pub backoff: Option<Backoff>,
-    /// Its own account.
+    /// The child's own restart limit, which replaces the supervisor's.
     pub limit: Option<Limit>,
-    /// It is a supervisor that starts again what fails at first.
+    /// The child is a supervisor with `initial_start = "retry"`.
     pub retries: bool,
 }
 
-/// What can be seen of a child.
+/// The state of a child's unit, as systemd reports it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Look {
-    /// When it is restarted.
+    /// The restart type.
     pub restart: Restart,
-    /// How often it was restarted by itself since somebody else started it.
+    /// The number of automatic restarts since the unit was last started explicitly (`NRestarts`).
     pub restarts: u32,
-    /// With whom it goes down and up.
+    /// The units with which this unit stops and restarts (`PartOf=`).
     pub with: Vec<String>,
-    /// Behind whom it starts.
+    /// The units after which this unit starts (`After=`).
     pub after: Vec<String>,
-    /// It runs, or is on its way.
+    /// The unit is running or starting.
     pub lives: bool,
-    /// It is down because it has ended well, not because somebody stopped it.
+    /// The unit is down because it exited successfully, not because it was stopped.
     pub ended: bool,
-    /// When it was last ready.
+    /// When the unit last became ready.
     pub ready: Time,
-    /// When it was that no longer.
+    /// When the unit last stopped being ready.
     pub left: Time,
-    /// When nothing of it was left.
+    /// When the unit last became inactive.
     pub down: Time,
 }
 
-/// What becomes of a start.
+/// The decision about a requested start.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Answer {
-    /// It starts when it is time.
+    /// The child may start at this time.
     Start(Time),
-    /// It does not start, and nothing is wrong with it.
+    /// The child does not start, and this is not a failure.
     Skip,
-    /// It has used up its own account and stays down.
+    /// The child has exceeded its own restart limit and stays down.
     Park,
-    /// It is one restart too many: the supervisor gives up.
+    /// This restart exceeds the limit, so the supervisor gives up.
     GiveUp,
 }
 
 impl Account {
-    /// Names of all that have been started.
+    /// Returns the names of all children that have been started.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.members.keys().map(String::as_str)
     }
 
-    /// The first start of a child.
+    /// Records the first start of a child and decides whether it may proceed.
     pub fn admit(&mut self, name: &str, terms: Terms, now: Time) -> Answer {
         let answered = self.crashes;
         self.members.insert(name.to_owned(), Member { terms, begun: now, answered, ..Member::default() });
         if self.over { Answer::Skip } else { Answer::Start(now) }
     }
 
-    /// What is said of a child now.
+    /// Updates the restart policy of a child.
     pub fn agree(&mut self, name: &str, terms: Terms) {
         self.members.entry(name.to_owned()).or_default().terms = terms;
     }
 
-    /// Takes in who has been restarted. Returns who has ended and starts again because of it.
+    /// Records the restarts since the last call. `asked` is the child that is asking to start.
+    ///
+    /// Returns the transient children that had exited normally and must now restart with a crashed sibling.
     pub fn notice(&mut self, asked: &str, looks: &BTreeMap<String, Look>, now: Time) -> Vec<String> {
         let mut crashed = Vec::new();
         for (name, member) in &mut self.members {
             let Some(look) = looks.get(name) else { continue };
             let mut new = look.restarts.checked_sub(member.counted).unwrap_or(look.restarts);
-            // Whoever set the number back: one who is asked about with a number was restarted by itself.
+            // The counter may have been reset in between. If it is not zero when the child asks to start,
+            // this start is an automatic restart.
             if name == asked && new == 0 && look.restarts > 0 && member.crash <= member.answered {
                 new = 1;
             }
@@ -156,7 +163,8 @@ impl Account {
         self.members.keys().filter(goes_along).cloned().collect()
     }
 
-    /// What becomes of the start of a child, and who starts with it: by hand, all that was stopped with it.
+    /// Decides whether a child may start. For a manual start, also returns the siblings that were stopped
+    /// with the child and must start with it.
     pub fn answer(&mut self, name: &str, looks: &BTreeMap<String, Look>, now: Time) -> (Answer, Vec<String>) {
         let (Some(member), Some(look)) = (self.members.get(name), looks.get(name)) else {
             return (Answer::Start(now), Vec::new());
@@ -165,7 +173,7 @@ impl Account {
         let others: Vec<&Member> = (look.with.iter().filter_map(|with| self.members.get(with)))
             .filter(|other| other.crash > member.answered)
             .collect();
-        // One that was down before has not been stopped by this crash.
+        // A child that was already down was not stopped by this crash.
         let along = others.iter().any(|other| look.down >= other.at);
         let waits = others.iter().copied().chain(own.then_some(member)).map(|member| member.until).max();
         let by_hand = !own && others.is_empty();
@@ -181,7 +189,8 @@ impl Account {
         let Some(member) = self.members.get_mut(name) else { return (Answer::Skip, Vec::new()) };
         member.answered = answered;
         if by_hand {
-            // A person wants it: all begins anew, and who waits for its back-off waits no longer.
+            // A manual start unparks the child and resets its backoff, which also releases siblings that wait
+            // for that backoff.
             (member.parked, member.tries, member.until) = (false, 0, now);
             if parked {
                 member.restarts.clear();
@@ -201,29 +210,30 @@ impl Account {
         (answer, with)
     }
 
-    /// A child is ready.
+    /// Records that a child has become ready.
     pub fn is_up(&mut self, name: &str) {
         self.members.entry(name.to_owned()).or_default().up = true;
     }
 
-    /// Whether a child has been ready once.
+    /// Returns whether a child has been ready at least once.
     pub fn was_up(&self, name: &str) -> bool {
         self.members.get(name).is_some_and(|member| member.up)
     }
 
-    /// Whether all of these have been ready once; of a supervisor that retries it is enough that it runs.
+    /// Returns whether all of these children have been ready at least once. A supervisor that retries its
+    /// initial start only needs to have been started.
     pub fn were_all_up<'n>(&self, mut names: impl Iterator<Item = &'n str>) -> bool {
         names.all(|name| self.members.get(name).is_some_and(|member| member.up || member.terms.retries))
     }
 
-    /// How often a child has been restarted since it was quiet.
+    /// Returns how often a child has been restarted since its backoff was last reset.
     pub fn tries(&self, name: &str) -> u32 {
         self.members.get(name).map_or(0, |member| member.tries)
     }
 }
 
 impl Member {
-    /// Counts restarts; whether they are too many for the supervisor.
+    /// Counts `new` restarts and updates the backoff. Returns whether the supervisor must give up.
     fn crashed(&mut self, name: &str, new: u32, look: &Look, of_all: &mut Runs, now: Time) -> bool {
         let ran = look.left > self.begun;
         self.at = if ran { look.left } else { self.begun };
@@ -248,7 +258,8 @@ impl Member {
 }
 
 impl Terms {
-    /// How long a child waits after so many restarts that no account knows. There is no limit then, so it waits always.
+    /// Returns the delay before a restart that is not tracked by an [`Account`]. No restart limit applies in
+    /// that case, so the delay is at least one second.
     pub fn pause(&self, name: &str, restarts: u32) -> Duration {
         let n = restarts.saturating_sub(1);
         let delay = self.backoff.as_ref().map(|backoff| restart::delay(backoff, n, restart::salt(0, name)));
@@ -256,7 +267,7 @@ impl Terms {
     }
 }
 
-/// Counts so many restarts now; whether there are more than `intensity` within `period`.
+/// Adds `new` restarts to `runs`. Returns whether there are now more than `intensity` within `period`.
 fn exceeds(runs: &mut Runs, new: u32, (intensity, period): (u32, u32), now: Time) -> bool {
     let mut window = Window::from_runs(runs.iter().copied());
     let many = (0..new).fold(0, |_, _| window.add(now, period));
@@ -264,7 +275,7 @@ fn exceeds(runs: &mut Runs, new: u32, (intensity, period): (u32, u32), now: Time
     many > intensity
 }
 
-/// `intensity=3/10s backoff=1,100ms,2,30000ms,10,60000ms limit=3/60s,park,300000ms retries`
+/// Formats as `intensity=3/10s backoff=1,100ms,2,30000ms,10,60000ms limit=3/60s,park,300000ms retries`.
 impl Display for Terms {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut words = Vec::new();
@@ -341,7 +352,7 @@ fn limit(text: &str) -> Option<Limit> {
     Some(limit)
 }
 
-/// A line for the supervisor, one for each child; fields are separated by tabs.
+/// Writes one line for the supervisor and one for each child, with tab-separated fields.
 impl Display for Account {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (over, closing) = (u8::from(self.over), u8::from(self.closing));
@@ -437,7 +448,7 @@ mod tests {
         }
     }
 
-    /// An account in which these were started at 1000.
+    /// Returns an account in which these children were started at time 1000.
     fn account(names: &[&str], terms: &str) -> Account {
         let mut account = Account::default();
         for name in names {

@@ -1,19 +1,20 @@
-//! What a later engine has to know, and taking over what is found running.
+//! Saves the engine's state, and adopts running services after a daemon restart.
 //!
-//! After the death of a daemon its services go on. What the engine knew is saved path by path: [`Engine::saved`] gives
-//! one path, after each call of `handle` those that [`Engine::take_changed`] names have to be saved again, and
-//! [`Engine::save`] gives all of them. A new engine is given the plan, what was saved and what was found, and goes on
-//! from there ([`crate::restore`]): nothing is started twice, what is missing starts in order, what was being stopped is
-//! asked again, what waited waits for the rest of its time, and what is to follow from an end follows.
+//! Services keep running when the daemon dies. The state is therefore saved per path: [`Engine::saved`]
+//! returns one path, and [`Engine::save`] returns all. After each call of `handle`, the embedder must save
+//! the paths that [`Engine::take_changed`] lists.
 //!
-//! | saved as | found alive | ended, or not found |
+//! A new engine receives the plan, the saved state and the processes that were found, and continues from
+//! there (see the `restore` module). Nothing is started twice, and missing services start in order.
+//!
+//! | saved state | process found alive | process exited or not found |
 //! |---|---|---|
-//! | up | up | an end by itself |
-//! | starting, not ready | started; its readiness and its time for that begin anew | a failed start; never started: started |
-//! | stopping | asked again, until the same deadline | as asked |
-//! | a delay, parked, done, down, waiting | – | the same, for the rest of the time |
-//! | not saved | by what was found: ready, or started | started |
-//! | not in the plan, or to be down | handed back: the embedder kills it | forgotten |
+//! | up | up | handled as an unrequested exit |
+//! | starting, not ready | started; the readiness wait and its timeout begin again | a failed start; started if it never ran |
+//! | stopping | asked to stop again, with the same deadline | the stop is complete |
+//! | in backoff, parked, done, down, waiting | – | unchanged, for the remaining time |
+//! | not saved | ready or started, as reported | started |
+//! | not in the plan, or meant to be down | returned to the embedder, which kills it | forgotten |
 
 use crate::child::{ChildIx, Want};
 use crate::effect::TreeEnd;
@@ -30,131 +31,133 @@ use std::time::Duration;
 
 pub use crate::child::{ChildStatus as SavedState, Stop};
 
-/// Something of a former engine's, found by the embedder.
+/// A process of a previous engine that the embedder has found.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Found {
-    /// Full path.
+    /// The full path of the child.
     pub path: String,
-    /// Its generation.
+    /// The generation of the process.
     pub generation: Gen,
-    /// What it runs, if that is not what is planned: it restarts then. Of an instance that was not saved, its own key.
+    /// The key that the process runs, if it differs from the plan; the child is then restarted. For a pool
+    /// instance that was not saved, this is the instance's own key.
     pub key: Option<Key>,
-    /// What has become of it.
+    /// The current state of the process.
     pub fate: Fate,
 }
 
-/// What has become of something found.
+/// The state in which a process was found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// It runs, and has been ready, as far as the embedder knows; what was saved knows better.
+    /// The process is running and has been ready, as far as the embedder knows. The saved state takes
+    /// precedence.
     Ready,
-    /// It runs; whether it is ready has to be seen.
+    /// The process is running, and its readiness still has to be checked.
     Started,
-    /// It is being started: how that went will be told.
+    /// The process is being started, and the outcome will be reported.
     Starting,
-    /// It ended while nobody was looking.
+    /// The process exited while no engine was running.
     Ended(Exit),
 }
 
-/// All that a later engine has to know, as plain values.
+/// Everything that a new engine needs to continue, as plain values.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Saved {
-    /// The greatest generation given out.
+    /// The highest generation number used so far.
     pub last_generation: Gen,
-    /// The greatest number of an incident given out.
+    /// The highest incident number used so far.
     pub last_incident: Incident,
-    /// Every path that has something to remember.
+    /// Every path that has state to save.
     pub paths: Vec<SavedPath>,
 }
 
-/// What is to be remembered of one path.
+/// The saved state of one path.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SavedPath {
-    /// Full path.
+    /// The full path.
     pub path: String,
-    /// Held by a person.
+    /// The hold that an operator has set on this path.
     pub hold: Option<Hold>,
-    /// Stopped by a person.
+    /// An operator has stopped the path.
     pub stopped: bool,
-    /// Parked, and until when.
+    /// `Some` if the path is parked, with the retry time if there is one.
     pub parked: Option<Option<Time>>,
-    /// Was started in this run of the tree.
+    /// The child has been started in this run of the tree.
     pub started: bool,
     /// Restarts since the tree was started.
     pub restarts: u32,
-    /// The last generation; 0: never started.
+    /// The latest generation, or 0 if the child was never started.
     pub generation: Gen,
-    /// In its state since.
+    /// When the child entered its current state.
     pub since: Time,
-    /// How it ended last.
+    /// The last exit status.
     pub exit: Option<Exit>,
-    /// As it was judged.
+    /// The exit reason derived from `exit`.
     pub reason: Option<Reason>,
-    /// Of a pool: instances ever asked for.
+    /// For a pool, the number of instances requested so far.
     pub instances: u32,
-    /// Restarts counted: a supervisor's, or of a child with an account of its own.
+    /// The counted restarts of a supervisor, or of a child with its own limit.
     pub window: SavedWindow,
-    /// Who is there.
+    /// The child that currently exists at this path.
     pub child: Option<SavedChild>,
 }
 
-/// A window of restarts, or its end.
+/// A restart window, or its most recent part.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SavedWindow {
-    /// How many seconds are in the window.
+    /// The number of entries in the whole window.
     pub len: usize,
-    /// The last of them at least, oldest first: second and number of restarts.
+    /// Pairs of a second and its number of restarts, oldest first. Contains at least the latest entry.
     pub runs: Vec<(u64, u32)>,
 }
 
-/// The child at a path whose supervisor runs.
+/// The saved state of a child whose supervisor is running.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SavedChild {
-    /// Its state.
+    /// The child's state.
     pub state: SavedState,
     /// Whether its supervisor wants it up.
     pub wanted: bool,
-    /// The chain it belongs to.
+    /// The incident that the child's current state belongs to.
     pub incident: Incident,
-    /// Ready: since when. Down: when it ended or failed.
+    /// When the child became ready or, if it is down, when it exited or failed.
     pub at: Time,
-    /// Was ready once in this incarnation of its supervisor.
+    /// The child has been ready at least once in this incarnation of its supervisor.
     pub was_ready: bool,
     /// When its delay or deadline ends.
     pub until: Option<Time>,
-    /// Restarts since it was last quiet.
+    /// The number of restarts since the backoff was last reset.
     pub n: u32,
-    /// Once down, its restart waits so long.
+    /// The restart delay that applies once the child is down.
     pub delay: Duration,
-    /// A health check of what runs has failed, and that has been decided.
+    /// The running generation has failed a health check, and the supervisor has acted on that.
     pub sick: bool,
-    /// Of an instance, what it runs.
+    /// For a pool instance, the key that it runs.
     pub key: Option<Key>,
-    /// It still has to stop.
+    /// The child still has to be stopped.
     pub stops: bool,
-    /// It still has to start.
+    /// The child still has to be started.
     pub starts: bool,
-    /// Of a supervisor that is open.
+    /// The supervisor state, if the child is a running supervisor.
     pub supervisor: Option<SavedSupervisor>,
-    /// Of a tree: why it is ending.
+    /// For a root, the reason why the tree is ending.
     pub end: Option<TreeEnd>,
 }
 
-/// A supervisor that is open.
+/// The saved state of a running supervisor.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SavedSupervisor {
-    /// Its initial start is not over.
+    /// The initial start is still in progress.
     pub boots: bool,
     /// All of its children have been ready once.
     pub ready: bool,
-    /// It ends, with this reason.
+    /// The exit reason, if the supervisor is stopping.
     pub ending: Option<Reason>,
-    /// It gave up.
+    /// The supervisor has exceeded its restart limit.
     pub gave_up: bool,
 }
 
 impl SavedWindow {
-    /// Takes in what was saved later.
+    /// Merges a more recently saved part of the window into this one.
     pub fn go_on(&mut self, later: SavedWindow) {
         for (second, count) in later.runs {
             match self.runs.iter_mut().find(|(at, _)| *at == second) {
@@ -168,7 +171,7 @@ impl SavedWindow {
 }
 
 impl Engine {
-    /// Everything a later engine needs to go on from here.
+    /// Returns everything that a new engine needs to continue from here.
     pub fn save(&self) -> Saved {
         let ids = self.places.iter().map(|(id, _)| id);
         let whole = |id| {
@@ -183,7 +186,8 @@ impl Engine {
         }
     }
 
-    /// What is to be remembered of one path, with the end of its window only; `None`: nothing, or not any more.
+    /// Returns the state to save for one path, with only the latest entry of its restart window. Returns
+    /// `None` if there is nothing to save any more.
     pub fn saved(&self, id: PathId) -> Option<SavedPath> {
         if id == FOREST || !self.places.contains(id) {
             return None;
@@ -261,10 +265,14 @@ impl Engine {
         runs.into_iter().rev().collect()
     }
 
-    /// Adds a tree as `AddTree` does and goes on with what was saved and found of it. `saved` may be empty; its times
-    /// must be of the same clock. Supervisors that were open are opened again under their old generation; the answer
-    /// to that does not matter. Returns what is not wanted any more: it is the embedder's to kill, and the engine never
-    /// hears of it again. Nothing is answered. `None`: a tree of that name lives.
+    /// Adds a tree like `AddTree`, but continues from the saved state and the processes that were found. No
+    /// reply is sent.
+    ///
+    /// `saved` may be empty, and its times must come from the same clock. Supervisors that were running are
+    /// reopened under their old generation; the outcome of those `Open` effects is ignored.
+    ///
+    /// Returns the processes that are no longer wanted. The embedder must kill them and does not report their
+    /// exit. Returns `None` if a tree with this name is already running.
     pub fn adopt(
         &mut self,
         now: Time,
@@ -317,7 +325,7 @@ impl Engine {
         }
     }
 
-    /// Keeps what was found for its child, or hands it back.
+    /// Assigns a found process to its path. Returns the process instead if it is alive and not wanted.
     fn expect(&mut self, tree: &str, found: Found, memory: &mut Memory) -> Option<Found> {
         self.reserve_generations(found.generation);
         let mine = found.path.split('/').next() == Some(tree);
@@ -332,7 +340,8 @@ impl Engine {
         }
     }
 
-    /// The place of an instance of a planned pool.
+    /// Returns the ID of `path` if it names an instance of a planned pool, and creates its record if
+    /// necessary.
     fn place_of_instance(&mut self, path: &str) -> Option<PathId> {
         let (above, name) = path.rsplit_once('/')?;
         let (template, number) = name.split_once('#')?;

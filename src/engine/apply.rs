@@ -1,31 +1,34 @@
-//! Reload: a running tree is given another plan, and the difference is carried out, no more.
+//! Applies a new plan to a running tree, changing only what differs.
 //!
-//! The new plan comes as one request for the whole tree and is handed down as a message per supervisor, parents before
-//! children. Each supervisor compares its own children with the new plan and then goes one way:
-//! *stop what goes and what runs something else* (in reverse, by the old plan) → *swap the plans* → *start what is new
-//! or runs something else* (in order, by the new plan). Nothing of it is counted.
+//! The new plan arrives as one request for the whole tree. It is passed down as one message (an
+//! [`ApplyPart`]) per supervisor, parents before children. Each supervisor compares its children with the new
+//! plan and then takes these steps, none of which counts toward the restart limit:
 //!
-//! | child | |
+//! 1. Stop the removed and changed children, in reverse order of the old plan.
+//! 2. Swap the plans.
+//! 3. Start the new and changed children, in the order of the new plan.
+//!
+//! | child | result |
 //! |---|---|
-//! | same id and kind, same [`Key`] | stays; everything else of its specification changes in place |
-//! | … another key | restarts, with what a crash of it would drag along under the *new* plan |
-//! | … another key, temporary or held | goes on as it is; the next start is by the new plan |
-//! | … another key, pending | starts at once, its back-off at zero. With the same key it keeps its delay |
-//! | … another key, a one-shot that is done, also a temporary one | runs again |
-//! | … another key, parked | starts; so does a parked supervisor with a change below it |
-//! | … down, or stopped by an operator | stays down, with the new specification |
-//! | … a person was to start it, nobody has, and that is planned no more | starts |
-//! | planned no more, or of another kind | stops and is forgotten, with what a person said of it |
-//! | new, or of another kind | starts |
-//! | added through the API | stays, at the end |
-//! | planned and deleted through the API, or temporary and over | comes back with the next incarnation |
-//! | instance of a pool | stays while its key does, else restarts, one after the other |
-//! | one of several siblings of a `pool`, under `one_for_one` | the same, each when the one before is ready |
+//! | same id, kind and [`Key`] | keeps running; the rest of its specification changes in place |
+//! | different key | restarts, with its restart group under the *new* plan |
+//! | different key, temporary or held | keeps running; its next start uses the new plan |
+//! | different key, restart pending | starts at once with its backoff reset (with the same key it keeps its delay) |
+//! | different key, finished one-shot (even if temporary) | runs again |
+//! | different key, parked | starts; so does a parked supervisor with a change below it |
+//! | down, or stopped by an operator | stays down, with the new specification |
+//! | never started because it was manual, and no longer manual | starts |
+//! | removed, or replaced by another kind | stops and is forgotten, with its operator overrides |
+//! | new, or replacing another kind | starts |
+//! | added through the API | stays, at the end of the list |
+//! | planned but deleted through the API, or temporary and exited | returns with the supervisor's next incarnation |
+//! | pool instance | stays if its key is unchanged; otherwise instances restart one at a time |
+//! | one of several siblings in a `pool`, under `one_for_one` | likewise, each after the previous one is ready |
 //!
-//! Windows, counters and delays stay. A supervisor that waits for readiness takes its part at once; else the part waits
-//! for its turn like a request. A part that has not come up is replaced by a later one.
+//! Restart windows, counters and delays are kept. A supervisor that only waits for readiness handles its part
+//! at once; otherwise the part is queued like a request. A newer part replaces one that is still queued.
 //!
-//! Everything that an apply starts is on trial: see [`crate::trial`].
+//! Every child that an apply starts is on trial: see [`crate::trial`].
 
 use crate::child::{ChildIx, ChildStatus, NOBODY, Want};
 use crate::difference::Difference;
@@ -44,11 +47,11 @@ use crate::{Engine, Reply};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-/// Held by every part that is not done yet: the request is answered when nobody else has it. Which instances of pools
-/// get which key.
+/// A reference held by every unfinished part of an apply. The request is answered when no part holds it any
+/// more. It contains the old and new keys of pool instances.
 pub(crate) type ApplyToken = Arc<Vec<(Key, Key)>>;
 
-/// What of a new plan is for one supervisor.
+/// The part of a new plan that concerns one supervisor.
 #[derive(Debug)]
 pub(crate) struct Part {
     sup: Arc<SupervisorSpec>,
@@ -56,22 +59,22 @@ pub(crate) struct Part {
     incident: Incident,
 }
 
-/// A part whose stops are under way.
+/// An [`ApplyPart`] that waits for children to stop before the plans are swapped.
 #[derive(Debug)]
 pub(crate) struct Swap {
     part: Part,
-    /// Start after the swap, if they are still there.
+    /// Children to start after the swap, if they still exist.
     again: Vec<ChildIx>,
-    /// By dependencies: must be down before the swap, and start only after it.
+    /// In dependency order, the children that must be down before the swap and may start only after it.
     frozen: Vec<ChildIx>,
-    /// By dependencies: marked for this swap and for nothing else.
+    /// In dependency order, the children that are marked to stop only because of this swap.
     pub marked: Vec<ChildIx>,
-    /// Go on meanwhile, and restart one after the other.
+    /// Children that keep running during the swap and are then restarted one at a time.
     rolled: Vec<ChildIx>,
 }
 
 impl Engine {
-    /// A new plan has arrived for the tree `path`.
+    /// Handles an `Apply` request for the tree at `path`.
     pub(crate) fn apply(&mut self, id: ReqId, path: &str, apply: Apply) {
         let root = match self.root_to_apply(path, &apply) {
             Ok(root) => root,
@@ -100,6 +103,7 @@ impl Engine {
         self.hand_down(root, &token);
     }
 
+    /// Checks an apply request and returns the root of the tree that it concerns.
     pub(crate) fn root_to_apply(&self, path: &str, apply: &Apply) -> Result<ChildIx, ErrorKind> {
         let root = self.places.below(FOREST, path).and_then(|place| self.places[place].child);
         let root = root.ok_or(ErrorKind::NotFound)?;
@@ -108,7 +112,7 @@ impl Engine {
         if *apply.tree.id == *path && sound { Ok(root) } else { Err(ErrorKind::BadSpec) }
     }
 
-    /// All parts are done: the request is answered.
+    /// Replies to each apply request whose parts have all finished.
     pub(crate) fn answer_applied(&mut self) {
         for i in 0..self.trees.len() {
             if let Some((id, _)) = self.trees[i].applying.take_if(|(_, token)| Arc::strong_count(token) == 1)
@@ -119,7 +123,8 @@ impl Engine {
         }
     }
 
-    /// A supervisor whose record has the new plan gets its part.
+    /// Sends the supervisor `c` its part of the apply. The child record of `c` must already have the new
+    /// specification.
     fn hand_down(&mut self, c: ChildIx, token: &ApplyToken) {
         let (Some(n), Some(sup)) = (self.child[c].sub, self.child[c].item.supervisor()) else { return };
         let part = Part { sup: sup.clone(), token: token.clone(), incident: self.cause };
@@ -134,7 +139,7 @@ impl Engine {
         self.post(n, Msg::Apply(Box::new(part)));
     }
 
-    /// What was found running something else than planned restarts as by a reload.
+    /// Restarts adopted children whose key differs from the plan, in the same way as an apply.
     pub(crate) fn apply_to_found(&mut self, n: NodeIx) {
         if self.children(n).any(|c| self.child[c].key != self.child[c].wanted_key) {
             let part =
@@ -143,7 +148,8 @@ impl Engine {
         }
     }
 
-    /// The turn of a part has come.
+    /// Handles an [`ApplyPart`] from the supervisor's mailbox by stopping the children that are removed or
+    /// changed.
     pub(crate) fn apply_part(&mut self, n: NodeIx, part: Part) {
         self.cause = part.incident;
         let waits = self.nodes[n].swap.take();
@@ -163,7 +169,7 @@ impl Engine {
         if self.nodes[n].sup.is_pool() && part.sup.is_pool() && removed.is_empty() {
             return self.apply_to_pool(n, part, changed);
         }
-        // What an earlier part has stopped, or is stopping, and this one does not remove starts with this one.
+        // Children that an earlier part stopped, or is stopping, start with this part unless it removes them.
         let mut again = Vec::new();
         if let Some(swap) = waits {
             let on_its_way = |c: &ChildIx| {
@@ -194,7 +200,7 @@ impl Engine {
                 self.drag_along(x, because);
             }
         }
-        // Whether what stops now starts again is a matter of the new plan.
+        // The restart type in the new plan decides whether a child that stops now starts again.
         let planned: HashMap<&str, Restart> =
             part.sup.items.iter().map(|item| (&*item.id, item.restart)).collect();
         for &c in changed.iter().chain(along.iter().map(|(x, _)| x)) {
@@ -240,7 +246,8 @@ impl Engine {
         }
     }
 
-    /// By dependencies: everything that goes or restarts is down.
+    /// In dependency order, returns whether a pending swap can proceed because all removed and changed
+    /// children are down.
     pub(crate) fn may_swap(&self, n: NodeIx) -> bool {
         let node = &self.nodes[n];
         node.swap.as_ref().is_some_and(|swap| {
@@ -250,18 +257,18 @@ impl Engine {
         })
     }
 
-    /// By list: it starts after the swap.
+    /// In listed order, returns whether `c` is to start after the pending swap.
     pub(crate) fn starts_after_swap(&self, c: ChildIx) -> bool {
         let op = self.node_of(c).op.as_ref();
         op.and_then(|op| op.swap.as_ref()).is_some_and(|swap| swap.again.contains(&c))
     }
 
-    /// By dependencies: it starts after the swap.
+    /// In dependency order, returns whether `c` must not start before the pending swap.
     pub(crate) fn is_frozen(&self, n: NodeIx, c: ChildIx) -> bool {
         self.nodes[n].swap.as_ref().is_some_and(|swap| swap.frozen.contains(&c))
     }
 
-    /// The plans change places, and what is to start does.
+    /// Replaces the supervisor's plan with the new one, and starts the new and changed children.
     pub(crate) fn swap(&mut self, n: NodeIx, swap: Swap) {
         let Swap { part, mut again, mut rolled, .. } = swap;
         self.cause = part.incident;
@@ -323,14 +330,15 @@ impl Engine {
         self.roll(n, rolled, &again, part.token);
     }
 
-    /// It waited for a person since it was planned, and shall do so no more.
+    /// Returns whether `c` is a manual child that was never started, and the new plan starts it
+    /// automatically.
     pub(crate) fn is_released_by(&self, c: ChildIx, planned: &Item) -> bool {
         let child = &self.child[c];
         let never_ran = child.past.generation == Gen(0) && child.st == ChildStatus::Down;
         child.item.is_manual() && !planned.is_manual() && never_ran && self.places[child.path].is_stopped()
     }
 
-    /// Down, and to be started.
+    /// Queues a child for starting, unless it is live, parked or held.
     fn make_wait(&mut self, c: ChildIx) {
         if self.child[c].st.is_live() || self.child[c].st == ChildStatus::Parked || self.is_held(c) {
             return;
@@ -347,6 +355,7 @@ impl Engine {
         self.list_children(n).into_iter().for_each(|c| self.touch(c));
     }
 
+    /// Rebuilds the dependency graph or the start operation after the plans were swapped.
     fn go_by_new_plan(&mut self, n: NodeIx, again: &[ChildIx], was_listed: bool, token: ApplyToken) {
         let all = self.list_children(n);
         for &c in &all {
@@ -373,8 +382,8 @@ impl Engine {
         self.wake(n);
     }
 
-    /// By list: those that wait and will not start with the restart of a sibling whose delay is not over. Whom they
-    /// waited for may have gone, or the strategy changed.
+    /// In listed order, returns the waiting children that no sibling's pending restart will start. The
+    /// sibling that they waited for may have been removed, or the strategy may have changed.
     pub(crate) fn waiting_for_nobody(&self, n: NodeIx, was_listed: bool) -> Vec<ChildIx> {
         let mut with_another = HashSet::new();
         let holds_up =
@@ -384,14 +393,15 @@ impl Engine {
         }
         let waits = |c: &ChildIx| match self.child[*c].st {
             ChildStatus::Waiting => !with_another.contains(c),
-            // By dependencies several are in flight at once; the list goes on behind the last of them.
+            // In dependency order several children start at once. The listed start continues after the last
+            // of them.
             ChildStatus::Starting | ChildStatus::Up { ready: false } => !was_listed,
             _ => false,
         };
         self.children(n).filter(waits).collect()
     }
 
-    /// Children in the order of the plan; those added through the API at the end.
+    /// Sorts the children into the order of the plan, with those added through the API at the end.
     pub(crate) fn reorder(&mut self, n: NodeIx) {
         let position: HashMap<&str, usize> =
             self.nodes[n].sup.items.iter().enumerate().map(|(i, item)| (&*item.id, i)).collect();
@@ -419,7 +429,8 @@ impl Engine {
         node.last_seq = all.len() as u32;
     }
 
-    /// Instances stay; those whose key has changed restart one after the other.
+    /// Applies a new plan to a pool. Its instances stay, and those whose key has changed restart one at a
+    /// time.
     fn apply_to_pool(&mut self, n: NodeIx, part: Part, changed: Vec<ChildIx>) {
         let old = self.nodes[n].sup.items[0].clone();
         self.nodes[n].sup = part.sup.clone();
@@ -449,6 +460,7 @@ impl Engine {
         self.roll(n, serving, &others, part.token);
     }
 
+    /// Returns the key that the pool instance `c` should run when the template changes from `old` to `new`.
     pub(crate) fn wanted_of_instance(&self, c: ChildIx, old: &Item, new: &Item, keys: &ApplyToken) -> Key {
         let (runs, wanted) = (self.child[c].key, self.child[c].wanted_key);
         match keys.iter().find(|(from, _)| *from == wanted || *from == runs) {
@@ -463,12 +475,14 @@ impl Engine {
         self.child[c].node == n && self.places[self.child[c].path].child == Some(c)
     }
 
-    /// A child gets another specification. What its running generation was started with is in `key`.
+    /// Gives a child a new specification. Its `key` still identifies what the running generation was started
+    /// with.
     fn respec(&mut self, c: ChildIx, item: Arc<Item>) {
         let wanted = item.key;
         self.replace_item(c, item);
         self.want_key(c, wanted);
-        // One that waited for a condition which is there no more would wait for ever.
+        // If the new plan removes the readiness probe, a child that waits for it would otherwise wait
+        // forever.
         if self.child[c].st == (ChildStatus::Up { ready: false })
             && let Some(Worker { oneshot: false, ready, .. }) = self.child[c].worker()
             && !ready.probe
@@ -491,7 +505,8 @@ impl Engine {
         self.places.touch(self.child[c].path);
     }
 
-    /// Places of what is planned no more go with their children; those of what is new are made.
+    /// Creates path records for newly planned children, and marks those of removed children to be freed with
+    /// the child.
     fn replan(&mut self, place: PathId, old: &SupervisorSpec, new: &SupervisorSpec) {
         let planned: HashMap<&str, &Item> =
             new.items.iter().filter(|_| !new.is_pool()).map(|item| (&*item.id, &**item)).collect();
@@ -516,6 +531,8 @@ impl Engine {
         }
     }
 
+    /// Clears the overrides of a path and its descendants, and lets their records be freed once they have no
+    /// child.
     pub(crate) fn unplan(&mut self, place: PathId) {
         for below in self.places.all_below(place) {
             self.unplan(below);

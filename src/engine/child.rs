@@ -1,15 +1,20 @@
-//! Children: one record per child of a living supervisor, and the one function that writes its state.
+//! Child records, one for each child of a running supervisor, and their state machine.
 //!
 //! ```text
 //!             ┌──────── declined, one-shot done ──────► Done
 //!  Waiting ─► Starting ─► Up{ready:false} ─► Up{ready:true} ──► Ended ──► (decided) ─► Waiting, Pending, Down, Parked
 //!     ▲           └───────── failed start ──┴────────────► Pending          or the record is dropped (temporary)
-//!     └── Pending (again, or after a delay)          Stopping: from Starting or Up; ends in Ended, judged by who asked
+//!     └── Pending (retry, or after a delay)          Stopping: from Starting or Up; the exit is handled according to `Stop`
 //! ```
 //!
-//! `Starting` is between the effect and its outcome; `Up{ready:false}` has been executed and is not ready. `Ended` has
-//! ended, and its supervisor has not yet looked: OTP calls such a child running. `Pending{None}` is OTP's `restarting`:
-//! the message to try again is in the supervisor's mailbox; `Pending{Some}` is counted and waits for its back-off.
+//! * `Starting`: the start effect was emitted, and its outcome is unknown.
+//! * `Up{ready:false}`: the program was executed but is not ready yet.
+//! * `Ended`: the child has exited, but its supervisor has not handled the exit. OTP reports such a child as
+//!   running.
+//! * `Pending{None}`: OTP's `restarting`. A retry message is in the supervisor's mailbox.
+//! * `Pending{Some}`: the restart has been counted and waits for its backoff.
+//!
+//! Only [`Engine::set_state`] changes the state.
 
 use crate::effect::ErrorKind;
 use crate::event::{Exit, Gen, Key, PathId};
@@ -26,64 +31,66 @@ use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The index of a [`Child`] in [`Children`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct ChildIx(pub u32);
 
-/// End of a list of siblings.
+/// Marks the end of a list of siblings.
 pub(crate) const NOBODY: ChildIx = ChildIx(u32::MAX);
 
 /// The state of a child.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChildStatus {
-    /// Not running, and nobody is about to start it.
+    /// The child is not running, and no start is planned.
     Down,
-    /// Its turn will come.
+    /// The child waits for its turn to start.
     Waiting,
-    /// Between the effect and its outcome.
+    /// The start effect was emitted, and its outcome is not known yet.
     Starting,
-    /// Executed.
+    /// The program is running.
     Up {
-        /// And ready.
+        /// Whether the child has become ready.
         ready: bool,
     },
-    /// Ended, and its supervisor has not looked.
+    /// The child has exited, and its supervisor has not handled the exit yet.
     Ended {
-        /// As it was judged.
+        /// The exit reason.
         reason: Reason,
-        /// Before it was ready.
+        /// The child exited before it was ready.
         early: bool,
     },
-    /// Asked or killed, and not gone.
+    /// The child was asked to stop or was killed, and has not exited yet.
     Stopping {
-        /// What its end will mean.
+        /// Why the child is being stopped.
         why: Stop,
-        /// Killed.
+        /// The child has been killed.
         killed: bool,
     },
-    /// To be started again.
+    /// A restart is pending.
     Pending {
-        /// After this time; `None`: when its supervisor comes to it, and counted then.
+        /// When the backoff ends. `None` means that the supervisor retries, and counts the restart, when it
+        /// reaches the retry message.
         until: Option<Time>,
     },
-    /// A one-shot that did its work, or a child that declined.
+    /// The child is a one-shot that has finished, or it declined to start.
     Done,
-    /// Down until a person or a time.
+    /// The child stays down until an operator starts it or its retry time comes.
     Parked,
 }
 
-/// What the end of a stopping child will mean.
+/// Why a child is being stopped, which determines how its exit is handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stop {
-    /// Its supervisor wants it down.
+    /// The supervisor wants the child down.
     Asked,
-    /// It was not ready in time: a failed start.
+    /// The child was not ready in time. Its exit counts as a failed start.
     TooLate,
-    /// A person stopped it while it was starting: as if it had declined.
+    /// An operator stopped the child while it was starting. It is treated as if it had declined to start.
     Declined,
 }
 
 impl ChildStatus {
-    /// There is, or may be, something that runs; or its end has not been looked at.
+    /// Returns whether a process may be running, or its exit has not been handled yet.
     pub(crate) fn is_live(self) -> bool {
         matches!(
             self,
@@ -99,78 +106,83 @@ impl ChildStatus {
     }
 }
 
-/// Where a child goes when it is down.
+/// Whether a child should be started again once it is down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Want {
     Up,
     Down,
 }
 
-/// Neighbours by `after`.
+/// A child's direct neighbours in the dependency graph defined by `after`.
 #[derive(Debug, Default)]
 pub(crate) struct Edges {
     pub after: Vec<ChildIx>,
     pub dependents: Vec<ChildIx>,
 }
 
+/// The state of one child of a running supervisor.
 #[derive(Debug)]
 pub(crate) struct Child {
+    /// The child's supervisor.
     pub node: NodeIx,
     pub path: PathId,
     pub st: ChildStatus,
     pub generation: Gen,
     pub incident: Incident,
-    /// Ready: since when. Down: when it ended or failed.
+    /// When the child became ready or, if it is down, when it exited or failed.
     pub at: Time,
-    /// What its generation runs.
+    /// The key that the current generation runs.
     pub key: Key,
-    /// What its next one will run.
+    /// The key that the next generation will run.
     pub wanted_key: Key,
     pub traits: Traits,
-    /// It is on the list of changed rows.
+    /// The child's path is already on the list of changed paths.
     pub dirty: bool,
     pub past: Past,
     pub item: Arc<Item>,
     pub prev: ChildIx,
     pub next: ChildIx,
-    /// Position among its siblings: greater is later.
+    /// The position among its siblings in start order. A later sibling has a greater number.
     pub seq: u32,
-    /// Of a supervisor, its incarnation.
+    /// The running incarnation, if this child is a supervisor.
     pub sub: Option<NodeIx>,
     pub want: Want,
-    /// By dependencies: shall stop.
+    /// In dependency order, the child is marked to stop.
     pub mark: bool,
-    /// Was ready once in this incarnation of its supervisor.
+    /// The child has been ready at least once in this incarnation of its supervisor.
     pub was_ready: bool,
     pub timer: TimerId,
-    /// When it goes off.
+    /// When `timer` expires.
     pub deadline: Time,
     pub edges: Option<Box<Edges>>,
     pub extensions: Option<Box<Extensions>>,
 }
 
-/// What most children never have.
+/// Rarely needed state of a child, allocated on first use.
 #[derive(Debug, Default)]
 pub(crate) struct Extensions {
-    /// Once down, its restart waits so long (a sick child that is still being stopped).
+    /// The restart delay of an unhealthy child that is still being stopped. It applies once the child is
+    /// down.
     pub delay: Duration,
-    /// Its own account.
+    /// The restarts that count against the child's own limit.
     pub window: Window,
-    /// The generation whose failed health check has been decided: it hangs, until it is gone.
+    /// The generation whose failed health check the supervisor has acted on. It is considered hung until it
+    /// exits.
     pub sick: Gen,
-    /// The generation that could not be executed: it has no exit status.
+    /// The generation whose program could not be executed, and which therefore has no exit status.
     pub unexecuted: Gen,
-    /// Of a supervisor that gave up: the status of the essential child because of which, if it was one.
+    /// `Some` if this child is a supervisor that gave up. The inner value is the exit status of the essential
+    /// child that caused it, if any.
     pub gave_up: Option<Option<Exit>>,
 }
 
-/// What every end asks of a specification, at hand.
+/// The parts of a specification that are needed at every exit, copied for fast access.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Traits {
     pub restart: Restart,
     pub significant: bool,
     pub supervisor: bool,
-    /// A worker with nothing that OTP does not have.
+    /// The child is a worker that uses no feature beyond OTP.
     pub plain: bool,
 }
 
@@ -198,14 +210,14 @@ impl Child {
         self.item.worker()
     }
 
-    /// A health check of what runs now has failed, and that has been decided.
+    /// Returns whether the current generation has failed a health check and the supervisor has acted on that.
     pub fn is_sick(&self) -> bool {
         self.extensions
             .as_ref()
             .is_some_and(|extensions| extensions.sick == self.generation && self.generation != Gen(0))
     }
 
-    /// Its last start was no process.
+    /// Returns whether the last start failed before a program was executed.
     pub fn is_unexecuted(&self) -> bool {
         self.extensions.as_ref().is_some_and(|b| b.unexecuted == self.generation && self.generation != Gen(0))
     }
@@ -215,7 +227,7 @@ impl Child {
         self.extensions.as_ref()?.gave_up
     }
 
-    /// How it is stopped, as it is now.
+    /// Returns the shutdown policy that applies now, which may differ for an unhealthy child.
     pub fn shutdown(&self) -> Shutdown {
         let sick = self.worker().filter(|_| self.is_sick()).and_then(|worker| worker.shutdown_if_sick);
         sick.unwrap_or(self.item.shutdown)
@@ -229,7 +241,7 @@ impl Child {
         self.extensions.get_or_insert_default()
     }
 
-    /// Its supervisor is not ready as long as this holds.
+    /// Returns whether this child keeps its supervisor from becoming ready.
     fn is_unready(&self) -> bool {
         !self.was_ready
             && matches!(
@@ -242,13 +254,14 @@ impl Child {
             )
     }
 
-    /// What `all_significant` counts: running, or with a pending restart.
+    /// Returns whether the child counts for `all_significant`: it is significant, and is running or has a
+    /// pending restart.
     fn is_live_significant(&self) -> bool {
         self.traits.significant && (self.st.is_live() || self.st.is_pending())
     }
 }
 
-/// Records and a list of free ones.
+/// An arena of child records with a free list.
 #[derive(Debug, Default)]
 pub(crate) struct Children {
     all: Vec<Child>,
@@ -288,7 +301,8 @@ impl IndexMut<ChildIx> for Children {
 }
 
 impl Engine {
-    /// The only writer of a child's state. Keeps the counters of its supervisor, its row and its discipline in step.
+    /// Sets the state of a child; nothing else may write it. Also updates the supervisor's counters, marks
+    /// the child as changed, and wakes the supervisor if necessary.
     pub(crate) fn set(&mut self, c: ChildIx, st: ChildStatus) {
         let child = &mut self.child[c];
         let node = &mut self.nodes[child.node];
@@ -354,7 +368,7 @@ impl Engine {
         c
     }
 
-    /// Gives a child another specification and keeps the counters of its supervisor in step.
+    /// Replaces the specification of a child and updates the counters of its supervisor.
     pub(crate) fn replace_item(&mut self, c: ChildIx, item: Arc<Item>) {
         let child = &mut self.child[c];
         let before = child.is_live_significant();
@@ -391,7 +405,7 @@ impl Engine {
         self.child.free(c);
     }
 
-    /// Forgets the children of a supervisor that has ended.
+    /// Drops all children of a supervisor that has exited.
     pub(crate) fn drop_all_children(&mut self, n: NodeIx) {
         for c in self.list_children(n) {
             self.disarm(c);
@@ -407,7 +421,7 @@ impl Engine {
         (node.first, node.last, node.len) = (NOBODY, NOBODY, 0);
     }
 
-    /// All children of a supervisor, in start order.
+    /// Returns the children of a supervisor in start order.
     pub(crate) fn children(&self, n: NodeIx) -> impl DoubleEndedIterator<Item = ChildIx> + '_ {
         Siblings {
             child: &self.child,
@@ -417,12 +431,12 @@ impl Engine {
         }
     }
 
-    /// The same as a list of their own, for those who change states on the way.
+    /// Collects [`Engine::children`] into a vector, for callers that modify the engine while they iterate.
     pub(crate) fn list_children(&self, n: NodeIx) -> Vec<ChildIx> {
         self.children(n).collect()
     }
 
-    /// Sets the one valid deadline of a child.
+    /// Sets the timer of a child, replacing any previous one.
     pub(crate) fn arm(&mut self, c: ChildIx, at: Time, alarm: Alarm) {
         self.disarm(c);
         let timer = self.timers.set(at, alarm);
@@ -438,14 +452,14 @@ impl Engine {
         }
     }
 
-    /// Something of it that is saved has changed.
+    /// Notes that the child's row or saved state has changed.
     pub(crate) fn touch(&mut self, c: ChildIx) {
         if !std::mem::replace(&mut self.child[c].dirty, true) {
             self.places.touch(self.child[c].path);
         }
     }
 
-    /// Records what happened to a child.
+    /// Emits a [`Fact`] about a child for the history.
     pub(crate) fn fact(&mut self, c: ChildIx, what: What) {
         let child = &self.child[c];
         let fact = Fact { incident: child.incident, path: child.path, generation: child.generation, what };
@@ -464,7 +478,8 @@ impl Engine {
         self.places[self.child[c].path].parent == FOREST
     }
 
-    /// Dropped from its supervisor's list when it is down.
+    /// Returns whether the supervisor drops this child once it is down, as it does with temporary children
+    /// and pool instances.
     pub(crate) fn is_dropped_when_down(&self, c: ChildIx) -> bool {
         self.child[c].is_temporary() || self.node_of(c).sup.is_pool()
     }

@@ -1,8 +1,11 @@
-//! The decisions of woodward: OTP's `supervisor` for a whole forest of trees as one pure, total function.
+//! The supervision logic of woodward: OTP's `supervisor` for any number of trees, as a pure state machine.
 //!
-//! [`Engine::handle`] takes the time and one [`Event`] and appends [`Effect`]s. It never waits, never looks at a
-//! clock, calls nothing. Whoever embeds it carries the effects out in their order and reports every outcome as an
-//! event. Rules: OTP's `supervisor` to the letter, and beyond it the keys of [`spec`] that OTP does not have.
+//! [`Engine::handle`] takes the current time and one input [`Event`], and appends [`Effect`]s. It accepts any
+//! event in any state, and never blocks, reads a clock or does I/O. The *embedder* (the program that drives
+//! the engine) carries out the effects in order and reports each outcome as another input event.
+//!
+//! The rules are exactly those of OTP's `supervisor`, plus the extensions that [`spec`] marks as *beyond
+//! OTP*. A *plan* is the specification of a tree, and the *forest* is the set of all trees.
 
 #![forbid(unsafe_code)]
 
@@ -47,7 +50,7 @@ pub use effect::{Effect, Reply};
 pub use engine::Engine;
 pub use event::{Apply, Event, Exit, FailedStart, Gen, Key, PathId, Reason, ReqId, Verb};
 pub use fact::{ByApply, Fact, Incident, What};
-/// For the daemon's plans, which are as much alike.
+/// Exported for the daemon, whose plans also contain many equal values.
 #[doc(hidden)]
 pub use plan::share;
 pub use time::Time;

@@ -1,7 +1,9 @@
-//! How many crash → restart decisions a second the engine takes, and whether a large supervisor makes each dearer.
+//! Measures how many restart decisions the engine makes per second, and whether that depends on the number of
+//! children.
 //!
-//! One decision = `Ended` (matrix, window, the start that follows) and `Started` of the replacement. One crash a
-//! millisecond on the virtual clock, so 5000 restarts are in the window. Run with `cargo bench -p woodward-engine`.
+//! One decision is an `Ended` event (restart type, restart window and the new start) plus the `Started` event
+//! of the replacement. There is one crash per millisecond of virtual time, so the window holds 5000 restarts.
+//! Run with `cargo bench -p woodward-engine`.
 #![allow(clippy::disallowed_methods, reason = "a bench reads the clock")]
 
 use std::hint::black_box;
@@ -25,7 +27,7 @@ fn main() {
     }
 }
 
-/// Nanoseconds per decision under one supervisor with so many children.
+/// Returns the nanoseconds per decision for one supervisor with this many children.
 fn nanoseconds(order: Order, children: usize) -> f64 {
     let mut engine = Engine::new();
     let mut effects = Vec::new();
@@ -51,7 +53,7 @@ fn nanoseconds(order: Order, children: usize) -> f64 {
     let mut random = 1_u64;
     let begun = Instant::now();
     for n in 0..DECISIONS {
-        // A linear congruential generator: no sibling is favoured, nothing else is measured.
+        // A linear congruential generator picks siblings evenly and adds almost nothing to the measurement.
         random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         let victim = (random >> 33) as usize % children;
         let exit = Exit::Reason(Reason::Crash);

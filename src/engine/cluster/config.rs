@@ -1,127 +1,132 @@
-//! What a node's cluster is made of, and what outlives its daemon.
+//! The cluster configuration of a node, the state that survives a daemon restart, and the node's view of the
+//! cluster.
 
 use super::register::Why;
 use super::{Epoch, Group, Name, Register, Term, Timing};
 use crate::time::Time;
 
-/// This node's part.
+/// The cluster configuration of this node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Config {
-    /// This node.
+    /// The name of this node.
     pub me: Name,
-    /// Its rhythm; see [`Timing::check`].
+    /// The timing profile; see [`Timing::check`].
     pub timing: Timing,
     /// The groups whose trees this node has.
     pub groups: Vec<Group>,
-    /// The greatest term the keeper has ever held a deadline for, else 0: the next one is greater, whatever became of the
-    /// register meanwhile.
+    /// The highest term for which the keeper has ever had a deadline, or 0. The next term is higher, even if
+    /// the cluster state was lost in the meantime.
     pub after: Term,
-    /// Of each of its trees, and of its settings (without a name), a word that changes with its text.
+    /// A fingerprint of each tree file by name, and of the settings under an empty name.
     pub versions: Vec<(Name, Name)>,
-    /// The keeper can hold a deadline farther ahead for a while: this node takes part in a pause.
+    /// The keeper supports temporarily longer leases, so this node can take part in a pause.
     pub lasting: bool,
 }
 
-/// What the next daemon of this node must know to go on with the same processes: written whenever it changes, and
-/// before the effects of that turn are carried out. Without it a node joins anew, and whatever it runs is killed first.
+/// The state that the next daemon on this node needs to keep the same processes running.
+///
+/// It must be written whenever it changes, before the effects of that turn are carried out. Without it, the
+/// node kills its groups and joins again.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Saved {
-    /// The term.
+    /// The current term.
     pub term: Term,
-    /// Revision of the epoch key that began it.
+    /// The revision of this node's epoch key.
     pub revision: u64,
-    /// Until when the keeper lets run what runs. It changes with each beat and need not be written so often: who resumes
-    /// asks the keeper.
+    /// When the lease expires. It changes with each heartbeat but need not be saved each time, because a
+    /// resuming daemon reads it from the keeper.
     pub deadline: Time,
-    /// The greatest revision at which this node has begun its term or was given a group: what was given up to then is either
-    /// among `groups`, or was released and never runs again under that epoch.
+    /// The highest revision at which this node began its term or was assigned a group. A group assigned up to
+    /// this revision is either in `groups`, or was released and never runs again under that epoch.
     pub seen: u64,
-    /// What runs or is being stopped here, each with its epoch.
+    /// The groups that are running or stopping on this node.
     pub groups: Vec<Held>,
 }
 
-/// A group that runs here, or is being stopped.
+/// A group that is running or stopping on this node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Held {
     /// Name of the group.
     pub group: Name,
-    /// Its token.
+    /// The epoch (fencing token) under which the group runs.
     pub epoch: Epoch,
-    /// It has been up.
+    /// The group has become ready.
     pub up: bool,
-    /// It is being brought down, and why.
+    /// The reason, if the group is being stopped.
     pub stopping: Option<Why>,
 }
 
-/// What is known on this node, for people and for foresight: who is alive, who has what.
+/// This node's view of which nodes are alive and which groups they own, for status output and previews.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct View {
-    /// The register as of its revision.
+    /// The cluster state as this node knows it.
     pub register: Register,
-    /// This node.
+    /// The name of this node.
     pub me: Name,
-    /// When this was looked at.
+    /// When the view was taken.
     pub now: Time,
     /// The groups whose trees this node has, in the order in which they start.
     pub groups: Vec<Group>,
-    /// The term that stands here, and its deadline; `None`: none, this node may run nothing.
+    /// This node's current term and lease deadline. `None` means that the node may not run any group.
     pub term: Option<(Term, Time)>,
-    /// Why none stands; `None`: one does.
+    /// Why this node has no term, or `None` if it has one.
     pub absence: Option<Absence>,
-    /// How far the fencing of nodes is for which this one has seen to it.
+    /// The fencing status of each node whose fencing this node is tracking.
     pub fences: Vec<(Name, Fenced)>,
-    /// Until when services run on without the store, on this node's clock.
+    /// When the current pause ends, on this node's clock. Until then, services keep running without the
+    /// store.
     pub pause: Option<Time>,
-    /// Nodes, in the order of their names: when a beat of each was last seen to change.
+    /// The heartbeat status of each node, sorted by name.
     pub seen: Vec<(Name, Sight)>,
 }
 
-/// Why a node has no right to run anything.
+/// Why a node has no lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Absence {
-    /// The store does not answer, or nothing was read of it yet.
+    /// The store does not respond, or has not been read yet.
     NoStore,
-    /// It is older than what was seen of it: it was restored, emptied, or is another one. A person has to say that it counts.
+    /// The store is older than data that this node has already seen, because it was restored, emptied or
+    /// replaced. An operator must confirm it.
     StoreOlder {
-        /// Its revision; 0: it is another store than before.
+        /// The store's revision, or 0 if it is a different store.
         revision: u64,
-        /// What was seen.
+        /// The highest revision that this node has seen.
         seen: u64,
     },
-    /// Another machine beats in this node's name, or did so a moment ago.
+    /// Another machine is sending heartbeats under this node's name, or did so recently.
     NameTaken,
-    /// It joins in a moment.
+    /// The node is about to join.
     Joins,
-    /// It has left, for good.
+    /// The node has left the cluster and will not rejoin.
     Left,
 }
 
-/// How far the fencing of a node is.
+/// The status of a node's power fencing.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Fenced {
-    /// Its turn comes, or the agents are at work.
+    /// Fencing is scheduled, or the fence agents are running.
     Tried,
-    /// It has no power, by its agents or by a person's word.
+    /// The node is powered off, according to its fence agents or an operator.
     Off,
-    /// In vain; it is tried again.
+    /// Fencing failed for this reason and will be retried.
     Failed(String),
 }
 
-/// What this node sees of another.
+/// The heartbeat status of another node, as seen from this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Sight {
-    /// It has never joined, or left in order.
+    /// The node has never joined, or has left cleanly.
     Absent,
-    /// Its beats come.
+    /// The node's heartbeats are arriving.
     Fresh {
-        /// Last change, on this node's clock.
+        /// When the last heartbeat was seen, on this node's clock.
         at: Time,
     },
-    /// They do not: not for its `wait`.
+    /// No heartbeat has arrived for the node's `wait` time.
     Silent {
-        /// Last change, on this node's clock.
+        /// When the last heartbeat was seen, on this node's clock.
         at: Time,
     },
-    /// Its term was ended by another node, and it has not joined anew.
+    /// Another node has ended this node's term, and it has not rejoined.
     Fenced,
 }

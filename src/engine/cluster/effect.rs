@@ -1,109 +1,115 @@
-//! Everything a cluster asks for.
+//! The effects that the cluster state machine asks its embedder to carry out.
 
 use super::{Epoch, Fact, Name, Term, Transaction};
 use crate::event::ReqId;
 use crate::time::Time;
 use std::time::Duration;
 
-/// An order, an answer, or something to tell.
+/// An action to carry out, a reply, or an event for the history.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Effect {
-    /// Read the whole register and watch it from there. Outcome: `Read`, or `Lost` later.
+    /// Read the whole cluster state and watch it from that revision. Outcome: `Read`, and possibly `Lost`
+    /// later.
     Read,
     /// Carry out a transaction. Outcome: `Answered`.
     Commit {
-        /// Comes back.
+        /// The ID to report in `Answered`.
         id: u64,
-        /// What the store is to check and to write.
+        /// The conditions to check and the writes to make.
         transaction: Transaction,
-        /// A beat: sent through every member of the store at once, again and again being harmless, and given up after two
-        /// beats. Else it is sent once.
+        /// The transaction is a heartbeat. Repeating it is harmless, so it may be sent through all members of
+        /// the store at once; it is abandoned after two heartbeat intervals. Other transactions are sent
+        /// once.
         beat: bool,
     },
-    /// The store shall go on beyond this revision, although it is older: a person wants it. Outcome: `Answered`.
+    /// Advance the revision of an outdated store, at an operator's request. Outcome: `Answered`.
     Raise {
-        /// Comes back.
+        /// The ID to report in `Answered`.
         id: u64,
-        /// The greatest revision that was seen here.
+        /// The revision to exceed, which is the highest that this node has seen.
         beyond: u64,
     },
-    /// A new term begins: the keeper shall hold its deadline. Whatever is left of an earlier one is killed.
+    /// Begin a new term, whose deadlines the keeper must enforce. Processes left from an earlier term are
+    /// killed.
     Begin {
         /// Number of the term.
         term: Term,
     },
-    /// From now on a deadline of this term may lie so far ahead: a pause begins or ends. No outcome.
+    /// Change how far ahead the deadlines of this term may be, for example when a pause begins or ends. There
+    /// is no outcome.
     Lengthen {
-        /// Which term.
+        /// Number of the term.
         term: Term,
-        /// How far.
+        /// The longest allowed lease.
         hold: Duration,
     },
-    /// The right to run lasts until then: the keeper moves the deadline, and with it address and gate. Outcome: `Armed`, or none.
+    /// Set the lease deadline in the keeper, which also applies it to the virtual addresses and the gate.
+    /// Outcome: `Armed`, or none.
     Arm {
-        /// Which term.
+        /// Number of the term.
         term: Term,
-        /// Number of the arming.
+        /// The sequence number to report in `Armed`.
         number: u64,
-        /// On the clock of `handle`.
+        /// When the lease expires, on the clock passed to `handle`.
         deadline: Time,
     },
-    /// Nothing of this term may run any more: everything is killed now, whatever the clock says. Outcome: `Fired`.
+    /// Kill all groups of this term now, regardless of the deadline. Outcome: `Fired`.
     End {
         /// Number of the term.
         term: Term,
     },
-    /// Bring a group up, bound to the deadline of this term before anything of it starts. Outcomes: `Up`, `Down`.
+    /// Start a group. It must be bound to the term's deadline before any of its processes starts. Outcomes:
+    /// `Up`, `Down`.
     Start {
         /// Name of the group.
         group: Name,
-        /// Its token.
+        /// The group's epoch (fencing token).
         epoch: Epoch,
-        /// Bound to it.
+        /// The term whose deadline applies to the group.
         term: Term,
     },
-    /// A group that was found running goes on under this epoch: the daemon was another, the keeper the same.
+    /// Keep a group that was found running after a daemon restart under the same keeper.
     Keep {
         /// Name of the group.
         group: Name,
-        /// Its token.
+        /// The group's epoch (fencing token).
         epoch: Epoch,
     },
-    /// Take a group down in order, addresses first. Outcome: `Down`.
+    /// Stop a group gracefully, removing its virtual addresses first. Outcome: `Down`.
     Stop {
         /// Name of the group.
         group: Name,
-        /// Of which start.
+        /// The epoch under which the group was started.
         epoch: Epoch,
     },
-    /// Try whether a group could run here (`failback.probe`). Outcome: `Probed`.
+    /// Test whether a group could run on this node (`failback.probe`). Outcome: `Probed`.
     Probe {
         /// Name of the group.
         group: Name,
     },
-    /// Do what is to be done before a group moves (`before_move`), while it runs. Outcome: `Prepared`.
+    /// Run the group's `before_move` command while the group is still running. Outcome: `Prepared`.
     Prepare {
-        /// Which.
+        /// Name of the group.
         group: Name,
-        /// Of which start.
+        /// The epoch under which the group was started.
         epoch: Epoch,
     },
     /// Cut a node's power. Outcome: `Fenced`.
     Fence {
         /// Name of the node.
         node: Name,
-        /// The groups for which it is wanted: theirs are the agents.
+        /// The groups that need the fencing and whose fence agents are used.
         groups: Vec<Name>,
     },
-    /// Answer a request; else why not, in words behind `cannot ...: `.
+    /// Reply to a request.
     Reply {
-        /// The number that the asker gave the request.
+        /// The ID of the request.
         id: ReqId,
-        /// `Err`: why it was refused.
+        /// On failure, the reason, worded to follow `cannot ...: `.
         result: Result<(), String>,
     },
-    /// This node has left the cluster in order.
+    /// This node has left the cluster cleanly.
     Left,
-    /// Something to record and, if it says so, to mail.
+    /// An event to record in the history, which may also trigger an alert.
     Fact(Fact),
 }

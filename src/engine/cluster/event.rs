@@ -1,206 +1,213 @@
-//! Everything that can wake a cluster.
+//! The input events of the cluster state machine.
 
 use super::register::{Key, Order, Value};
 use super::{Epoch, Name, Term};
 use crate::event::ReqId;
 use std::time::Duration;
 
-/// An outcome, news of the register, a request, or the passing of time. What belongs to a term or an epoch that is over is
-/// dropped.
+/// The outcome of an effect, a change of the cluster state, a request, or the passing of time. Events for a
+/// past term or epoch are ignored.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Event {
-    /// The whole register as of `revision`; the answer to [`super::Effect::Read`].
+    /// The whole cluster state at `revision`, in response to [`super::Effect::Read`].
     Read {
-        /// Of the store.
+        /// The store's revision.
         revision: u64,
-        /// Everything in it, each with the revision it was written at.
+        /// Every key, with the revision at which it was written and its value.
         entries: Vec<(Key, u64, Value)>,
     },
-    /// What one revision has changed; `None`: the key is gone. In order, each once; a revision already known is dropped.
+    /// The changes made by one revision. Revisions must be delivered in order and without gaps; one that is
+    /// already known is ignored.
     Changed {
-        /// Of the store.
+        /// The revision that made the changes.
         revision: u64,
-        /// Which keys.
+        /// The changed keys with their new values. `None` means that the key was deleted.
         changes: Vec<(Key, Option<Value>)>,
     },
-    /// The watch has a gap: everything must be read again.
+    /// The watch has missed changes, so the whole cluster state must be read again.
     Lost,
-    /// What became of a transaction. Each gets one answer, in any order, at any time, or none if the daemon dies.
+    /// The result of a transaction. Each transaction gets one result, in any order and at any time, or none
+    /// if the daemon dies.
     Answered {
-        /// Number of the transaction.
+        /// The ID of the transaction.
         id: u64,
-        /// What became of it.
+        /// The result.
         answer: Answer,
     },
-    /// The keeper holds this deadline: beats may go on.
+    /// The keeper has acknowledged a deadline, so heartbeats may continue.
     Armed {
-        /// Number of the arming.
+        /// The sequence number of the `Arm` effect.
         number: u64,
     },
-    /// The keeper does not answer: nothing of this node may be relied on, and its groups are killed by this side.
+    /// The keeper does not respond, so the lease cannot be enforced. The daemon kills the node's groups
+    /// itself.
     Unguarded,
-    /// The wall clock was set forward by so many milliseconds. The keeper takes that for time which this machine has slept
-    /// through unknowingly: the deadline has come nearer by as much.
+    /// The wall clock was set forward. The keeper treats that as time during which the machine was suspended,
+    /// and moves the deadline closer by the same amount.
     ClockSet {
-        /// Milliseconds.
+        /// How far the clock was set forward, in milliseconds.
         ahead: u64,
     },
-    /// The deadline has passed and everything of this term was killed; or, with the keeper gone, this side has done so.
+    /// All groups of this term have been killed, by the keeper or, if the keeper is gone, by the daemon.
     Fired {
         /// Number of the term.
         term: Term,
     },
-    /// All of a group is ready, and its addresses are up.
+    /// All services of a group are ready, and its virtual addresses are up.
     Up {
         /// Name of the group.
         group: Name,
-        /// Of which start.
+        /// The epoch under which the group was started.
         epoch: Epoch,
     },
-    /// A child of a group that is up was restarted: it is not quiet.
+    /// A service of a running group was restarted. This resets the `quiet` time for failback.
     Restarted {
         /// Name of the group.
         group: Name,
     },
-    /// Nothing of a group runs any more, nor has it an address here.
+    /// A group has fully stopped, and its virtual addresses are removed.
     Down {
         /// Name of the group.
         group: Name,
-        /// Of which start.
+        /// The epoch under which the group was started.
         epoch: Epoch,
-        /// Why nothing of it runs any more.
+        /// Why the group stopped.
         how: Down,
     },
-    /// Something of a group does not end although it was killed (a process in uninterruptible sleep).
+    /// A process of a group does not exit although it was killed, for example because it is in
+    /// uninterruptible sleep.
     Stuck {
         /// Name of the group.
         group: Name,
-        /// Of which start.
+        /// The epoch under which the group was started.
         epoch: Epoch,
     },
-    /// How the probe of a group on this node went; else why not.
+    /// The result of a failback probe on this node.
     Probed {
         /// Name of the group.
         group: Name,
-        /// What came of it.
+        /// Success, or why the group cannot run here.
         result: Result<(), String>,
     },
-    /// What came of what is done before a group moves; else why it has to stay.
+    /// The result of a group's `before_move` command.
     Prepared {
-        /// Which.
+        /// Name of the group.
         group: Name,
-        /// Of which start.
+        /// The epoch under which the group was started.
         epoch: Epoch,
-        /// What came of it.
+        /// Success, or why the group has to stay.
         result: Result<(), String>,
     },
-    /// What became of the fencing of a node; else why not.
+    /// The result of fencing a node.
     Fenced {
         /// Name of the node.
         node: Name,
-        /// What came of it.
+        /// Success, or why fencing failed.
         result: Result<(), String>,
     },
-    /// Somebody asks.
+    /// A request from an operator or from the daemon.
     Request {
-        /// Comes back in [`super::Effect::Reply`].
+        /// The ID to use in [`super::Effect::Reply`].
         id: ReqId,
-        /// What a person asks for.
+        /// The requested action.
         request: Request,
     },
     /// Time has passed.
     Tick,
 }
 
-/// What became of a transaction.
+/// The result of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Answer {
-    /// Done, at this revision.
+    /// The transaction was committed at this revision.
     Done(u64),
-    /// Not done: a condition does not hold.
+    /// The transaction was not committed because a condition failed.
     Refused,
-    /// Nobody knows: no answer in time, or an error on the way. It may even be done later.
+    /// The result is unknown because of a timeout or an error. The transaction may still be committed later.
     Unknown,
 }
 
-/// Why nothing of a group runs any more.
+/// Why a group has stopped.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Down {
-    /// It was asked to stop.
+    /// The group was asked to stop.
     Asked,
-    /// The tree gave up (`exhausted = "failover"`), or could not be started; its last words.
+    /// The tree gave up (`exhausted = "failover"`) or could not be started. Contains the reason.
     GaveUp(String),
-    /// It shut itself down, or its essential child ended: it is done, here and elsewhere.
+    /// The tree shut itself down, or its essential child exited. The group is finished and does not fail
+    /// over.
     Done,
-    /// A person stopped the tree here: it stays down.
+    /// An operator stopped the tree on this node, so it stays down.
     Stopped,
 }
 
-/// What people ask for.
+/// An operation that can be requested of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Request {
-    /// A group on another node; `None`: on the next best.
+    /// Move a group to another node.
     Move {
         /// Name of the group.
         group: Name,
-        /// Where to; `None`: wherever placement puts it.
+        /// The target node, or `None` for the best other node.
         to: Option<Name>,
-        /// Whose word.
+        /// Who made the request, and why.
         order: Order,
     },
-    /// All groups off a node that another one is able to run, and none back, until [`Request::Undrain`]. What can go
-    /// nowhere stays where it is.
+    /// Move all groups off a node and keep them off until [`Request::Undrain`]. A group that no other node
+    /// can run stays where it is.
     Drain {
         /// Name of the node.
         node: Name,
-        /// Whose word.
+        /// Who made the request, and why.
         order: Order,
     },
-    /// It may run groups again.
+    /// Allow a drained node to run groups again.
     Undrain {
         /// Name of the node.
         node: Name,
     },
-    /// Nothing is started, stopped, moved or taken over by itself; deadlines hold all the same.
+    /// Switch maintenance mode, in which no group is started, stopped, moved or taken over automatically.
+    /// Leases still expire.
     Maintain {
-        /// On or off.
+        /// Whether to turn maintenance mode on or off.
         on: bool,
-        /// Whose word.
+        /// Who made the request, and why.
         order: Order,
     },
-    /// The same, and services run on without the store for so long, or until [`Request::Maintain`] with `on: false`.
+    /// Enter maintenance mode and keep services running even without the store. The pause ends after `lasts`,
+    /// or with [`Request::Maintain`] and `on: false`.
     Pause {
-        /// At most a day.
+        /// The length of the pause, at most one day.
         lasts: Duration,
-        /// Whose word.
+        /// Who made the request, and why.
         order: Order,
     },
-    /// Forget that a group gave up, on this node or (`None`) on all: a person has mended it.
+    /// Clear the record that a group gave up on a node, after an operator has fixed the cause.
     Forgive {
         /// Name of the group.
         group: Name,
-        /// The node; `None`: all of them.
+        /// The node, or `None` for all nodes.
         node: Option<Name>,
     },
-    /// A group that is down by a person's word, or broken, may run again.
+    /// Allow a stopped or broken group to run again.
     Start {
         /// Name of the group.
         group: Name,
     },
-    /// A person has made sure that a node is off: as good as fencing it.
+    /// Confirm that a node is powered off. This has the same effect as fencing it.
     Confirm {
         /// Name of the node.
         node: Name,
-        /// Whose word.
+        /// Who made the request, and why.
         order: Order,
     },
-    /// A node that is gone for good: nothing is known of it afterwards.
+    /// Remove a permanently retired node from the cluster state.
     Remove {
         /// Name of the node.
         node: Name,
     },
-    /// The store was restored or moved on purpose: it counts although it is older than what was seen of it.
+    /// Accept a store that was deliberately restored or moved, although it is older than data already seen.
     Restored,
-    /// This node stops: its groups go to others, then [`super::Effect::Left`].
+    /// Hand this node's groups over to other nodes and leave the cluster. Ends with [`super::Effect::Left`].
     Leave,
 }

@@ -1,144 +1,144 @@
-//! What a cluster tells.
+//! The events that the cluster state machine reports for the history.
 
 use super::register::Why;
 use super::{Epoch, Name, Term};
 
-/// Something that has happened, on this node or seen from it.
+/// Something that happened on this node, or that this node observed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Fact {
-    /// This node is a member.
+    /// This node has joined the cluster.
     Joined {
-        /// Its term.
+        /// Number of the new term.
         term: Term,
     },
-    /// This node's term is over.
+    /// This node's term has ended.
     TermOver {
         /// Number of the term.
         term: Term,
         /// The groups that were killed with it.
         groups: Vec<Name>,
-        /// `no beat was confirmed in time`, `declared dead by h2`, ...
+        /// The reason, such as `no heartbeat was confirmed in time` or `declared dead by h2`.
         why: String,
     },
-    /// The register does not answer; the right to run ends in so many milliseconds.
+    /// The store does not respond.
     StoreAway {
-        /// Milliseconds.
+        /// Milliseconds until the lease expires.
         left: u64,
     },
-    /// It answers again.
+    /// The store responds again.
     StoreBack,
-    /// Another machine has this node's name and beats: this one waits until it is gone.
+    /// Another machine is sending heartbeats under this node's name. This node waits until that stops.
     NameTaken,
-    /// A node was not seen for `wait`.
+    /// A node has sent no heartbeat for its `wait` time.
     NodeDead {
         /// Name of the node.
         node: Name,
-        /// Milliseconds since its last beat was seen.
+        /// Milliseconds since its last heartbeat was seen.
         silent: u64,
     },
-    /// It is seen again.
+    /// A node that was considered dead is sending heartbeats again.
     NodeBack {
         /// Name of the node.
         node: Name,
     },
-    /// A group has a new owner. Told by whoever decided it, and by the new owner.
+    /// A group has a new owner. Reported by the node that made the decision and by the new owner.
     Given {
         /// Name of the group.
         group: Name,
-        /// Since when.
+        /// The epoch that begins with this assignment.
         epoch: Epoch,
-        /// From whom.
+        /// The previous owner.
         from: Option<Name>,
-        /// To whom; `None`: to nobody.
+        /// The new owner, or `None` if the group has none.
         to: Option<Name>,
-        /// Why the group is there.
+        /// The reason for the assignment.
         why: Why,
     },
-    /// It is brought up here.
+    /// A group is starting on this node.
     Starting {
         /// Name of the group.
         group: Name,
-        /// Its token.
+        /// The group's epoch (fencing token).
         epoch: Epoch,
     },
-    /// It is up here.
+    /// A group has become ready on this node.
     Active {
         /// Name of the group.
         group: Name,
-        /// Its token.
+        /// The group's epoch (fencing token).
         epoch: Epoch,
-        /// Milliseconds since it was given to this node.
+        /// Milliseconds since the group was assigned to this node.
         took: u64,
     },
-    /// It is brought down here.
+    /// A group is stopping on this node.
     Stopping {
         /// Name of the group.
         group: Name,
-        /// Its token.
+        /// The group's epoch (fencing token).
         epoch: Epoch,
     },
-    /// Nothing of it runs here any more.
+    /// A group has fully stopped on this node.
     Down {
         /// Name of the group.
         group: Name,
-        /// Its token.
+        /// The group's epoch (fencing token).
         epoch: Epoch,
         /// Milliseconds the stop took.
         took: u64,
     },
-    /// No node is able to run it: a person is needed.
+    /// No node can run a group, so an operator has to intervene.
     Broken {
         /// Name of the group.
         group: Name,
-        /// Of each node why not.
+        /// The reason for each node.
         why: String,
     },
-    /// It was killed and does not end: nobody else starts it.
+    /// A group was killed but has not exited, so no other node starts it.
     Stuck {
         /// Name of the group.
         group: Name,
-        /// Its token.
+        /// The group's epoch (fencing token).
         epoch: Epoch,
     },
-    /// The register is older than what was seen of it (it was restored or emptied): nothing runs by it until it has gone
-    /// beyond that, which a person can bring about ([`super::Request::Restored`]).
+    /// The store is older than data already seen, because it was restored or emptied. No group runs until its
+    /// revision has caught up, which an operator can force with [`super::Request::Restored`].
     StoreOlder {
-        /// Its revision.
+        /// The store's revision.
         revision: u64,
-        /// What was seen.
+        /// The highest revision that this node has seen.
         seen: u64,
     },
-    /// A node was fenced, or not.
+    /// An attempt to fence a node has finished.
     Fenced {
         /// Name of the node.
         node: Name,
-        /// What came of it.
+        /// Success, or why fencing failed.
         result: Result<(), String>,
     },
-    /// What a person wished for cannot be done any more: the wish is forgotten.
+    /// A move cannot be carried out. If an operator requested it, the request is dropped.
     NotMoved {
         /// Name of the group.
         group: Name,
-        /// Where it was to go, and why it does not.
+        /// Why the group stays where it is.
         why: String,
     },
-    /// A failback is not done yet.
+    /// A failback is waiting for a condition.
     FailbackWaits {
         /// Name of the group.
         group: Name,
-        /// Where it would go.
+        /// The preferred node.
         to: Name,
-        /// What for.
+        /// The condition that is not met yet.
         why: String,
     },
-    /// Nothing is done by itself, and services run on without the store for so long.
+    /// A pause has begun: nothing is moved automatically, and services keep running without the store.
     Paused {
-        /// Milliseconds.
+        /// The length of the pause in milliseconds.
         lasts: u64,
     },
-    /// Nothing is done by itself, or again.
+    /// Maintenance mode was turned on or off.
     Maintenance {
-        /// On or off.
+        /// Whether maintenance mode is now on.
         on: bool,
     },
 }

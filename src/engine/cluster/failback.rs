@@ -1,12 +1,19 @@
-//! Back to a better node, when that one has earned it.
+//! Failback: moves a group back to a preferred node once that node has proved stable.
 //!
-//! The owner asks it of the first able node that stands before its own in the group's list: its beats have come without a
-//! gap for `steady`, the group is up here and nothing of it was restarted for `quiet`, the last failback of it that was seen
-//! is longer ago than `flap`, and, if the group has one, the probe succeeds there. For that the owner writes
-//! `group/G/probe`, the better node sees its name in it, runs the probe and writes the answer beside it. Then the group goes
-//! over like any other; if it does not come up there, it returns and that node is avoided for a while.
+//! The owner considers the first eligible node that precedes it in the group's list. All of these conditions
+//! must be met:
 //!
-//! What a person has moved stays where it was moved to, and a group that is to be with another waits for that one to go.
+//! * That node's heartbeats have arrived without a gap for `steady`.
+//! * The group is up, and none of its services was restarted for `quiet`.
+//! * The last observed failback of the group was more than `flap` ago.
+//! * The group's probe, if it has one, succeeds on that node. The owner requests it by writing
+//!   `group/G/probe`, and the preferred node writes the result to the same key.
+//!
+//! The group is then handed over as in any other move. If it does not come up on the preferred node, it
+//! returns, and that node is avoided for a while.
+//!
+//! A group that an operator has moved stays where it is. A group that is colocated with another (`with`)
+//! waits for that group to move first.
 
 use super::group::{Earned, Failback};
 use super::groups::{Here, Then};
@@ -17,19 +24,19 @@ use super::{Effect, Epoch, Fact, Key, Name, Value};
 use crate::time::Time;
 use std::time::Duration;
 
-/// An answer of a better node counts for so long, or for `steady` if that is longer.
+/// A successful probe stays valid for this long, or for `steady` if that is longer.
 const FRESH: Duration = Duration::from_secs(60);
 
-/// Whether a group may go back now.
+/// Whether a group may fail back now.
 enum Earning {
-    /// The group may go back.
+    /// All conditions are met.
     Done,
-    /// No, for this reason; looked at again then, if nothing happens before.
+    /// A condition is not met. Contains the reason and the time at which to check again, if any.
     Waits(String, Option<Time>),
 }
 
 impl Cluster {
-    /// Lets a group of this node go back, or says what that waits for.
+    /// Begins the failback of a local group if it is allowed, and otherwise reports what it waits for.
     pub(super) fn earn_failback(&mut self, i: usize, epoch: Epoch, effects: &mut Vec<Effect>) {
         let up = matches!(self.parts[i].here, Here::Active { .. });
         let Some(to) = self.better_node(i, epoch).filter(|_| up) else {
@@ -57,7 +64,8 @@ impl Cluster {
         }
     }
 
-    /// The first able node before this one, if the group would go back to it at all.
+    /// Returns the first eligible node that precedes this one in the group's list, or `None` if the group is
+    /// not to fail back.
     fn better_node(&self, i: usize, epoch: Epoch) -> Option<Name> {
         let group = &self.config.groups[i];
         if group.failback == Failback::Never {
@@ -73,7 +81,7 @@ impl Cluster {
         }
         let board = self.board();
         let better = group.nodes[..own].iter().find(|node| board.obstacles(group, node).is_empty())?;
-        // Those that stand before it lead; it follows.
+        // A group follows the colocated groups that start before it, and does not move ahead of them.
         let mut leaders = self.config.groups[..i].iter().filter(|other| are_with(group, other));
         leaders
             .all(|leader| board.node_of(&leader.name).is_none_or(|node| node == better))
@@ -109,7 +117,8 @@ impl Cluster {
         if earned.probe { self.probe(i, epoch, to, &earned) } else { Earning::Done }
     }
 
-    /// Whether the better node has answered; else asks it, again after `steady` if it could not.
+    /// Checks the result of the probe on node `to`, and requests a probe if necessary. A failed probe is
+    /// repeated after `steady`.
     fn probe(&mut self, i: usize, epoch: Epoch, to: &Name, earned: &Earned) -> Earning {
         let group = &self.config.groups[i].name;
         let asked = self.register.probe(group).filter(|probe| probe.node == *to && probe.epoch == epoch);
@@ -126,7 +135,7 @@ impl Cluster {
         Earning::Waits(format!("{to} is probing whether it can run it"), None)
     }
 
-    /// Runs a probe that is asked of this node.
+    /// Starts the probes that other nodes have requested from this node.
     pub(super) fn run_probes(&mut self, effects: &mut Vec<Effect>) {
         for i in 0..self.parts.len() {
             let group = &self.config.groups[i].name;
@@ -154,7 +163,7 @@ impl Cluster {
         }
     }
 
-    /// The answer to be written, with the revision of the question.
+    /// Returns the probe result to write, with the revision of the request that it answers.
     pub(super) fn probe_to_answer(&self, i: usize) -> Option<(u64, Value)> {
         let (epoch, result) = self.parts[i].probing.clone()?;
         let group = &self.config.groups[i].name;

@@ -1,12 +1,15 @@
-//! Power fencing of a node whose term was ended, for the groups that ask for it.
+//! Power fencing of dead nodes, for the groups that require it.
 //!
-//! The term is ended first, in the register: that it could be is the proof that the node did not beat. Only then is its
-//! power cut, by whoever ended the term; if that one is gone too, by the next. Groups that do not ask for it are given on
-//! meanwhile. [`Fencing::BestEffort`] waits for the attempt, [`Fencing::Required`] for its success, and the attempt is
-//! repeated.
+//! The node's term is ended in the cluster state first, because the success of that transaction proves that
+//! the node sent no heartbeat. Only then is its power cut, by the node that ended the term or, if that node
+//! is gone too, by the next one.
 //!
-//! A node that was dead for a moment only may be back before its power is cut, and then loses it while it works. It is given time
-//! to boot, and longer after each time that was too short: else it could lose its power again each time it has come back.
+//! Groups without fencing are reassigned at once. [`Fencing::BestEffort`] waits for the attempt, and
+//! [`Fencing::Required`] waits for its success. A failed attempt is repeated.
+//!
+//! A node that was only briefly unreachable may come back before its power is cut, and then loses power while
+//! it is working. It is therefore given time to boot, and that time doubles whenever it was too short.
+//! Otherwise the node could lose power again after every boot.
 
 use super::machine::Cluster;
 use super::owners::STEP;
@@ -15,32 +18,34 @@ use super::{Effect, Fact, Fenced, Fencing, Name};
 use crate::time::Time;
 use std::time::Duration;
 
-/// Between two attempts.
+/// The delay between two fencing attempts.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// How far the fencing of a node is, whose epoch was written at `revision`.
+/// The progress of fencing one node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Fence {
+    /// The revision of the node's epoch key that this attempt applies to.
     pub revision: u64,
     pub state: State,
-    /// So long it was given to boot.
+    /// The time that the node was given to boot.
     pub boot: Duration,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum State {
-    /// Its turn comes then.
+    /// This node will run the fence agents at this time.
     Waits { at: Time },
-    /// The agents are at work. If they have failed before: when for the first time, and why the last time.
+    /// The fence agents are running. If they failed earlier, `before` has the time of the first failure and
+    /// the reason for the last one.
     Asked { before: Option<(Time, String)> },
-    /// It has no power any more.
+    /// The node is powered off.
     Done { at: Time },
-    /// In vain, for the first time then; the last time at `last`, and why.
+    /// Fencing first failed at `at`. It last failed at `last`, for the reason `why`.
     Failed { at: Time, last: Time, why: String },
 }
 
 impl State {
-    /// When it failed for the first time, and why the last time.
+    /// Returns the time of the first failure and the reason for the last one.
     fn failure(&self) -> Option<(Time, String)> {
         match self {
             State::Failed { at, why, .. } => Some((*at, why.clone())),
@@ -51,6 +56,7 @@ impl State {
 }
 
 impl Fence {
+    /// Returns the status that is shown to operators.
     pub fn for_people(&self) -> Fenced {
         match &self.state {
             State::Waits { .. } | State::Asked { before: None } => Fenced::Tried,
@@ -63,7 +69,7 @@ impl Fence {
 }
 
 impl Cluster {
-    /// Fences whom groups wait for.
+    /// Fences the dead nodes whose groups are waiting for that.
     pub(super) fn fence(&mut self, effects: &mut Vec<Effect>) {
         if !self.may_decide() {
             return;
@@ -79,7 +85,7 @@ impl Cluster {
             .map(|(node, _)| node.clone())
             .collect();
         for node in stale {
-            // It is back while the agents are at work, and may lose its power all the same.
+            // The node came back while the fence agents were running, and may still lose power.
             if let Some(Fence { state: State::Asked { .. }, boot, .. }) = self.fences.remove(&node) {
                 self.boots.insert(node, boot.saturating_mul(2).max(self.config.timing.wait));
             }
@@ -96,7 +102,7 @@ impl Cluster {
         }
     }
 
-    /// Whom a person has made sure of, on whatever node that was said, is as good as fenced.
+    /// Treats nodes as fenced if an operator has confirmed, through any node, that they are powered off.
     fn believe_people(&mut self) {
         let off: Vec<Name> = self.nodes().filter(|node| self.register.is_off(node)).cloned().collect();
         for node in off {
@@ -109,7 +115,7 @@ impl Cluster {
         }
     }
 
-    /// The groups in a node's name that are given on only when it was fenced, if it is to be.
+    /// Returns the groups of a dead node that can be reassigned only after the node has been fenced.
     fn wait_for_fencing(&self, node: &Name) -> Vec<Name> {
         let ended = self.register.member(node).and_then(|member| member.fenced.as_ref());
         if ended.is_none_or(|by| by == node) || *node == self.config.me {
@@ -141,8 +147,10 @@ impl Cluster {
         effects.push(Effect::Fence { node, groups });
     }
 
-    /// Nothing for whoever has ended the term. If that one is seen and has all the trees, the others give it time; else they wait
-    /// for each other.
+    /// Returns how long this node waits before it fences `node`.
+    ///
+    /// The node that ended the term does not wait. If that node is alive and has all the trees, the others
+    /// give it time; otherwise they act one after another.
     fn turn_to_fence(&self, node: &Name, groups: &[Name]) -> Duration {
         let by = self.register.member(node).and_then(|member| member.fenced.as_ref());
         let has = |by: &Name| {
@@ -159,8 +167,8 @@ impl Cluster {
         }
     }
 
-    /// If it has not been heard of since this node cut its power: as long again as it was silent already, and twice as long as
-    /// the last time if it was back too late then.
+    /// Returns the extra time to boot for a node that has not been seen since this node cut its power. It is
+    /// `wait` at first, and doubles whenever the node came back too late.
     fn time_to_boot(&self, node: &Name) -> Duration {
         let seen = self.sights.get(node).map(|seen| seen.at);
         let boots = self.cuts.get(node).is_some_and(|cut| seen.is_none_or(|seen| seen <= *cut));
@@ -170,7 +178,8 @@ impl Cluster {
         self.boots.get(node).copied().unwrap_or(self.config.timing.wait)
     }
 
-    /// Since when a group of a node may be given on, and whether the node has no power.
+    /// Returns whether the node is powered off and since when its groups may be reassigned, or `None` if they
+    /// must still wait.
     pub(super) fn fenced_since(&self, node: &Name, fencing: Fencing) -> Option<(bool, Time)> {
         match &self.fences.get(node)?.state {
             State::Done { at } => Some((true, *at)),
@@ -196,7 +205,7 @@ impl Cluster {
                 State::Failed { at: before.as_ref().map_or(now, |(at, _)| *at), last: now, why: why.clone() }
             }
         };
-        // A node may stay dead for days: the same failure is no news every ten seconds.
+        // A node may stay dead for days, so the same failure is not reported on every retry.
         if before.is_none_or(|(_, why)| result != Err(why)) {
             effects.push(Effect::Fact(Fact::Fenced { node: node.clone(), result }));
         }

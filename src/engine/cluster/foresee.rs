@@ -1,23 +1,23 @@
-//! What would happen if nodes died, by the same placement that is used when they do.
+//! Previews what would happen if nodes died, using the same placement as a real takeover.
 
 use super::place::{Board, Placed, Presence, Wanted};
 use super::register::Why;
 use super::{Fencing, Group, Name, Sight, View};
 use std::collections::BTreeMap;
 
-/// What would become of one group.
+/// What would happen to one group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Foreseen {
     /// Name of the group.
     pub group: Name,
-    /// Where it is.
+    /// The node that runs the group now.
     pub from: Name,
-    /// Where it would go; else of each node why not.
+    /// The node that would take over, or the reason why each node cannot.
     pub to: Result<Name, String>,
-    /// Its place in the order in which groups start there, from 1.
+    /// The group's position in the start order on the new node, counted from 1.
     pub order: usize,
-    /// Milliseconds from the death of the node until it is up elsewhere: what is waited for the node, and what its last start
-    /// took; `None`: its start was never measured, or it waits for fencing or for a node.
+    /// The predicted downtime in milliseconds: the dead node's `wait` plus the duration of the group's last
+    /// start. `None` if no start was measured, if the group needs fencing, or if no node can take over.
     pub predicted: Option<u64>,
 }
 
@@ -41,7 +41,8 @@ impl View {
         Board::new(&self.register, &self.groups, presence)
     }
 
-    /// What would become of the groups whose trees this node has if these nodes died now, in the order of starting.
+    /// Returns what would happen to the groups known to this node if the nodes in `dead` died now, in start
+    /// order.
     pub fn foresee(&self, dead: &[Name]) -> Vec<Foreseen> {
         let mut board = self.board();
         for node in dead {
@@ -86,7 +87,8 @@ impl View {
         Some(wait + took)
     }
 
-    /// Why a group does not run on a node; empty: it does, or it could. Each a clause whose subject is the node.
+    /// Returns the reasons why a group cannot run on a node, each as a clause whose subject is the node. The
+    /// list is empty if the group runs or could run there.
     pub fn why_not(&self, group: &Name, node: &Name) -> Vec<String> {
         let Some(rules) = self.groups.iter().find(|g| g.name == *group) else {
             return vec![format!("this node does not have the tree of {group}")];

@@ -1,65 +1,69 @@
-//! What a group asks for: the `[failover]` table of a tree.
+//! The failover settings of a group, from the `[failover]` table of its tree.
 
 use super::Name;
 use std::time::Duration;
 
-/// A group. All nodes read the same tree file; what they are told here differs in nothing.
+/// A failover group. All nodes are expected to have the same tree file, and thus the same settings.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Group {
     /// The tree's id.
     pub name: Name,
-    /// Nodes that may run it, best first.
+    /// The nodes that may run the group, in order of preference.
     pub nodes: Vec<Name>,
-    /// When it goes back to a better node.
+    /// When the group returns to a preferred node.
     pub failback: Failback,
-    /// Whether the node it was on is fenced before another one takes over.
+    /// Whether the previous owner is fenced before another node takes over.
     pub fencing: Fencing,
-    /// Groups it wants to be on the same node with. It does not run without a node rather than apart from them: that one of
-    /// them cannot go where the others are keeps it down no longer than it keeps the others.
+    /// The groups with which this group prefers to share a node. This is only a preference: the group runs
+    /// apart from them rather than stay down.
     pub with: Vec<Name>,
-    /// Groups it must not share a node with; it rather stays down.
+    /// The groups with which this group must not share a node, even if it then has to stay down.
     pub apart: Vec<Name>,
-    /// A node on which it gave up is tried again after this time (Pacemaker's `failure-timeout`).
+    /// How long a node on which the group gave up is avoided (Pacemaker's `failure-timeout`).
     pub failure_timeout: Duration,
-    /// It must be ready so long after it was given to a node, else it counts as given up there; `None`: no limit.
+    /// The time within which the group must be ready on its new node; otherwise it counts as having given up
+    /// there. `None` means no limit.
     pub start_within: Option<Duration>,
-    /// Something has to succeed here before it moves ([`super::Effect::Prepare`]).
+    /// The group has a `before_move` command that must succeed before it moves ([`super::Effect::Prepare`]).
     pub prepares: bool,
-    /// Of groups that start on a node at once, those with the greater number start first.
+    /// Among groups that start on a node at the same time, those with a higher priority start first.
     pub priority: i32,
 }
 
-/// When a group returns to a node that stands earlier in its list.
+/// When a group returns to a node that comes earlier in its list.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Failback {
-    /// Not by itself; a person moves it. [`Failback::Never`] does not even propose it.
+    /// Only an operator moves the group back. Unlike with [`Failback::Never`], a possible failback is
+    /// reported.
     Manual,
-    /// Stays where it is as long as that works.
+    /// The group stays on its node as long as it can run there.
     Never,
-    /// When the better node has proved itself.
+    /// The group returns automatically once these conditions are met.
     Earned(Earned),
 }
 
-/// How a better node proves itself. The group returns to where it was if it does not come up there.
+/// The conditions for an automatic failback. If the group does not come up on the preferred node, it returns
+/// to the previous one.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Earned {
-    /// Its beats have come without a gap (longer than half of its `hold`) for so long.
+    /// How long the preferred node's heartbeats must have arrived without a gap longer than half of its
+    /// `hold`.
     pub steady: Duration,
-    /// The group has been up, and nothing of it was restarted, for so long.
+    /// How long the group must have been up without any restart.
     pub quiet: Duration,
-    /// Not twice within this time.
+    /// The minimum time between two failbacks.
     pub flap: Duration,
-    /// A command must succeed there first ([`super::Effect::Probe`]).
+    /// A probe command must first succeed on the preferred node ([`super::Effect::Probe`]).
     pub probe: bool,
 }
 
-/// Power fencing.
+/// Whether a group needs its previous owner to be powered off before a takeover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Fencing {
-    /// None: deadlines, the gate and the token are relied on.
+    /// No power fencing. The group relies on the lease, the gate and the fencing token.
     None,
-    /// It is tried; the takeover goes on whatever comes of it.
+    /// Fencing is attempted, and the takeover proceeds whatever the result.
     BestEffort,
-    /// No takeover of this group without its success.
+    /// The takeover proceeds only after fencing has succeeded.
     Required,
 }

@@ -1,13 +1,13 @@
-//! What of each group is on this node, and the one function that writes it.
+//! The state of each group on this node.
 //!
 //! ```text
-//! Nothing ──given to us──► Starting ──up──► Active ──we decide──► Stopping ──down──► Released ──given on──► Nothing
-//!                              └───────────────┴── gave up, done, stopped by a person ──┘
+//! Absent ──assigned──► Starting ──up──► Active ──handover──► Stopping ──down──► Released ──reassigned──► Absent
+//!                         └───────────────┴── gave up, finished, stopped by an operator ──┘
 //! ```
 //!
-//! An epoch is run once: what was released under it never starts again before the group was given anew. A group that is
-//! given to this node is accepted only at an epoch later than its term and than all it had before, and only while the
-//! deadline stands.
+//! A group runs at most once per epoch: after it was released, it starts again only if it is assigned again.
+//! This node accepts an assignment only while its lease is valid, and only if the epoch is later than both
+//! the start of its term and every epoch that the group had here.
 
 use super::machine::Cluster;
 use super::prepare::Preparation;
@@ -16,61 +16,63 @@ use super::term::Life;
 use super::{Down, Effect, Epoch, Fact, Fencing, Held, Name};
 use crate::time::Time;
 
-/// One group on this node.
+/// The local state of one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Part {
+    /// The group's state on this node. Only [`LocalGroup::set_state`] changes it.
     pub here: Here,
-    /// The last epoch it had here in this term.
+    /// The last epoch under which the group ran here in this term.
     pub seen: Epoch,
-    /// Since when it is known to need an owner, by this node's own clock.
+    /// When this node first noticed that the group needs an owner.
     pub free: Option<Time>,
-    /// The note that it gave up here is taken away then.
+    /// When to delete the record that the group gave up on this node.
     pub forgive: Option<Time>,
-    /// When a failback or its rollback was last seen, whoever did it.
+    /// When a failback of the group, or its rollback, was last seen on any node.
     pub flapped: Option<Time>,
-    /// What a failback was last said to wait for.
+    /// The last reported reason why a failback is waiting.
     pub waits: Option<String>,
-    /// The better node is to be asked (again) whether it could run it.
+    /// The preferred node from which a probe is to be requested.
     pub ask: Option<Name>,
-    /// It was last asked then.
+    /// When a probe was last requested.
     pub asked: Option<Time>,
-    /// A person's wish of that revision cannot be met, and is to be taken away.
+    /// The revision of a move request that cannot be carried out and is to be deleted.
     pub forget: Option<u64>,
-    /// What was done before a move.
+    /// The latest run of the `before_move` command.
     pub preparation: Option<Preparation>,
-    /// A probe of another node's group runs here, asked for under that epoch; then its result.
+    /// The epoch of a probe that the owner has requested from this node, and its result once it has finished.
     pub probing: Option<(Epoch, Option<Result<(), String>>)>,
-    /// Milliseconds its last start and its last stop took here.
+    /// The duration of the group's last start on this node, in milliseconds.
     pub start_took: Option<u64>,
+    /// The duration of the group's last stop on this node, in milliseconds.
     pub stop_took: Option<u64>,
 }
 
-/// See the module.
+/// The state of a group on this node. The module documentation shows the transitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) enum Here {
-    /// Nothing of it runs.
+    /// The group is not running here.
     #[default]
     Nothing,
-    /// It comes up.
+    /// The group is starting.
     Starting { epoch: Epoch, since: Time },
-    /// It is up, and nothing of it was restarted since `quiet`.
+    /// The group is up, and none of its services has been restarted since `quiet`.
     Active { epoch: Epoch, quiet: Time },
-    /// It goes down.
+    /// The group is stopping.
     Stopping { epoch: Epoch, since: Time, then: Then },
-    /// It is down, and still ours in the register.
+    /// The group has stopped, but the cluster state still names this node as its owner.
     Released { epoch: Epoch, then: Then },
 }
 
-/// What is said of a group that was not up within its `start_within`.
+/// The failure reason for a group that was not ready within its `start_within`.
 pub(super) const LATE: &str = "it was not ready in time";
 
-/// What shall become of a group that leaves this node.
+/// Why a group leaves this node, and where it should go.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Then {
     pub why: Why,
-    /// There, if it is able then.
+    /// The node to hand the group to, if it is still eligible by then.
     pub to: Option<Name>,
-    /// It failed here: this node is avoided for a while; its words.
+    /// The reason, if the group failed here. This node is then avoided for a while.
     pub failed: Option<String>,
 }
 
@@ -79,7 +81,7 @@ impl Then {
         Then { why, to: None, failed: None }
     }
 
-    /// What the daemon before this one had begun.
+    /// Rebuilds a handover that the previous daemon had begun.
     fn resumed(why: Why) -> Then {
         let failed = match &why {
             Why::GaveUp(words) | Why::Rollback(words) => Some(words.clone()),
@@ -91,7 +93,7 @@ impl Then {
 }
 
 impl Part {
-    /// The only way to change what is here.
+    /// Sets the state and records its epoch. Nothing else may write `here`.
     fn turn(&mut self, here: Here) {
         self.here = here;
         if let Some(epoch) = self.epoch() {
@@ -99,7 +101,7 @@ impl Part {
         }
     }
 
-    /// What it runs under, or has not given away yet.
+    /// Returns the epoch under which the group runs here, or was released and is not yet reassigned.
     pub fn epoch(&self) -> Option<Epoch> {
         match self.here {
             Here::Nothing => None,
@@ -110,7 +112,7 @@ impl Part {
         }
     }
 
-    /// For the next daemon.
+    /// Returns the state to save for the next daemon.
     pub fn held(&self, group: &Name) -> Option<Held> {
         let (epoch, up, stopping) = match &self.here {
             Here::Nothing | Here::Released { .. } => return None,
@@ -136,7 +138,8 @@ impl Cluster {
         }
     }
 
-    /// Says what goes on, to the daemon that has found it running.
+    /// Tells a resuming daemon which of the groups that it found running to keep, and which to continue
+    /// stopping.
     pub(super) fn keep_what_was_found(&self, effects: &mut Vec<Effect>) {
         if self.standing().is_none() {
             return;
@@ -156,7 +159,7 @@ impl Cluster {
         }
     }
 
-    /// Takes what was given to this node, in the order in which groups start.
+    /// Starts the groups that were newly assigned to this node, in start order.
     pub(super) fn accept(&mut self, effects: &mut Vec<Effect>) {
         let Some(standing) = self.standing().filter(|standing| standing.armed) else { return };
         if !self.reading.is_known() || self.leaving.is_some() {
@@ -178,27 +181,30 @@ impl Cluster {
             effects.push(Effect::Fact(Fact::Starting { group: group.clone(), epoch }));
             effects.push(Effect::Start { group, epoch, term });
         }
-        // Later than all that: remembered for the next daemon.
+        // The newest accepted epoch is saved, so that the next daemon accepts only later ones.
         let newest = self.parts.iter().map(|part| part.seen.0).max().unwrap_or(0);
         if let Some(standing) = self.standing_mut() {
             standing.accepted = standing.accepted.max(newest);
         }
     }
 
-    /// The epoch under which the register says that a group is this node's.
+    /// Returns the group's epoch if the cluster state names this node as its owner.
     pub(super) fn mine(&self, i: usize) -> Option<Epoch> {
         let (epoch, owner) = self.register.owner(&self.config.groups[i].name)?;
         (owner.node.as_ref() == Some(&self.config.me)).then_some(epoch)
     }
 
-    /// In this node's name, but given before its term, or released since: nothing of it runs, and it is given out anew.
+    /// Returns whether a group is assigned to this node but will not run under that assignment, and must be
+    /// assigned again. This is the case, for example, if it was assigned before this term or has been
+    /// released since.
     pub(super) fn is_stale(&self, i: usize) -> bool {
         let (Some(standing), Some(epoch)) = (self.standing(), self.mine(i)) else { return false };
         let old = epoch.0 <= standing.seen || epoch <= self.parts[i].seen;
         self.parts[i].here == Here::Nothing && (old || self.leaving.is_some() || self.is_kept_out(i))
     }
 
-    /// Something is here that it must not share a node with: two who decided at once did not know of each other.
+    /// Returns whether this node has a group that must be kept apart from group `i`. This can happen when two
+    /// nodes make assignments at the same time.
     fn is_kept_out(&self, i: usize) -> bool {
         let group = &self.config.groups[i];
         let here = self.config.groups.iter().zip(&self.parts).filter(|(_, part)| part.here != Here::Nothing);
@@ -206,7 +212,7 @@ impl Cluster {
             .any(|other| group.apart.contains(&other.name) || other.apart.contains(&group.name))
     }
 
-    /// Brings a group down, to become what `then` says.
+    /// Stops a group so that it can be handed over as `then` specifies.
     pub(super) fn stop_group(&mut self, i: usize, then: Then, effects: &mut Vec<Effect>) {
         let (Here::Starting { epoch, .. } | Here::Active { epoch, .. }) = self.parts[i].here else { return };
         self.parts[i].turn(Here::Stopping { epoch, since: self.now, then });
@@ -260,7 +266,8 @@ impl Cluster {
         self.dirty = true;
     }
 
-    /// It has failed here. After a failback it goes back to where it was.
+    /// Returns the handover for a group that failed on this node. After a failback, the group returns to its
+    /// previous node.
     pub(super) fn gave_up(&self, i: usize, words: String) -> Then {
         let owner = self.register.owner(&self.config.groups[i].name).map(|(_, owner)| owner);
         match owner {
@@ -271,8 +278,10 @@ impl Cluster {
         }
     }
 
-    /// Where a node can be fenced, others may go on if it is: the term is ended, and for long enough. Else nobody may start the group while
-    /// something of it is left here.
+    /// Handles a group whose processes do not exit.
+    ///
+    /// If the group uses fencing, this node ends its term and stays away long enough for the others to fence
+    /// it and take over. Otherwise no node may start the group while any of its processes remains here.
     pub(super) fn stuck(&mut self, group: &Name, epoch: Epoch, effects: &mut Vec<Effect>) {
         let Some(i) = self.index(group).filter(|&i| self.parts[i].epoch() == Some(epoch)) else { return };
         if matches!(self.parts[i].here, Here::Released { .. }) {
@@ -285,8 +294,10 @@ impl Cluster {
         }
     }
 
-    /// Compares what runs here with whose it is. What this node runs, nobody else gives away while its term stands: if that
-    /// has happened all the same, the term is ended rather than run in doubt.
+    /// Checks that the cluster state still names this node as the owner of its groups.
+    ///
+    /// No other node may reassign them during this node's term. If that has happened anyway, the term is
+    /// ended, because the group might otherwise run twice.
     pub(super) fn look_at_the_owners(&mut self, effects: &mut Vec<Effect>) {
         for i in 0..self.parts.len() {
             let Some(epoch) = self.parts[i].epoch().filter(|epoch| epoch.0 <= self.register.revision) else {
@@ -306,7 +317,7 @@ impl Cluster {
         }
     }
 
-    /// The term is over and everything of it was killed.
+    /// Forgets all local groups after the term has ended and they were killed.
     pub(super) fn nothing_runs_here(&mut self) {
         for part in &mut self.parts {
             part.turn(Here::Nothing);
@@ -314,7 +325,7 @@ impl Cluster {
         }
     }
 
-    /// What others read of a group that is here; `None`: nothing new.
+    /// Returns the state to publish for a local group, or `None` if there is nothing new to publish.
     pub(super) fn state_to_write(&self, i: usize) -> Option<State> {
         use super::register::Phase;
         let part = &self.parts[i];
@@ -327,6 +338,7 @@ impl Cluster {
         self.new_state(i, epoch, phase)
     }
 
+    /// Returns the state with this epoch and phase, or `None` if the cluster state already has it.
     pub(super) fn new_state(&self, i: usize, epoch: Epoch, phase: super::register::Phase) -> Option<State> {
         let before = self.register.state(&self.config.groups[i].name);
         let part = &self.parts[i];

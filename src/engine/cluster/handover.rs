@@ -1,6 +1,15 @@
-//! Why a group leaves this node while it could go on: a person moves it, the node is drained or stops, it is not ready in
-//! time, it follows another group, a better node has proved itself. It is brought down first, and given on when nothing of
-//! it runs. Nothing is brought down for a place that does not exist, unless the node stops.
+//! Planned handovers: decides when a running group leaves this node.
+//!
+//! A group leaves in these cases:
+//!
+//! * An operator moves it.
+//! * The node is drained or shuts down.
+//! * The group is not ready in time.
+//! * The group follows a colocated group.
+//! * The group fails back to a preferred node.
+//!
+//! The group is stopped first, and reassigned once it is fully down. It is not stopped for a move if no other
+//! node can take it, unless this node is shutting down.
 
 use super::groups::{Here, LATE, Then};
 use super::machine::Cluster;
@@ -9,7 +18,7 @@ use super::register::{Owner, Why};
 use super::{Effect, Epoch, Fact, Key, Name};
 
 impl Cluster {
-    /// Brings down what is to leave.
+    /// Stops the groups that have a reason to leave this node.
     pub(super) fn leave_groups(&mut self, effects: &mut Vec<Effect>) {
         self.count_avoids();
         if !self.may_decide() {
@@ -61,7 +70,7 @@ impl Cluster {
         })
     }
 
-    /// A node that would take it.
+    /// Returns another node that could take the group.
     fn elsewhere(&self, i: usize, board: &Board) -> Option<Name> {
         let wanted = Wanted { except: Some(&self.config.me), ..Wanted::default() };
         match board.place(&self.config.groups[i], wanted) {
@@ -82,7 +91,8 @@ impl Cluster {
         Some(Then { to: Some(to), ..Then::because(Why::Moved(wish.order.clone())) })
     }
 
-    /// A wish that came true otherwise, or cannot any more, is not kept for a day when it could.
+    /// Drops move requests that are already satisfied or have become impossible, so that they do not take
+    /// effect at some later time.
     pub(super) fn forget_wishes(&mut self, effects: &mut Vec<Effect>) {
         for i in 0..self.parts.len() {
             let (Here::Starting { .. } | Here::Active { .. }) = self.parts[i].here else {
@@ -109,14 +119,15 @@ impl Cluster {
                     none.then(|| "no other node can run it".into())
                 }
             };
-            // One that may yet be seen to beat is waited for.
+            // The request is kept if the target node may still turn out to be alive.
             let Some(why) = why else { continue };
             effects.push(Effect::Fact(Fact::NotMoved { group: group.clone(), why }));
             self.parts[i].forget = Some(revision);
         }
     }
 
-    /// A group that it is to be with, and that stands before it, was given to another node later than it came here.
+    /// Returns a handover if a colocated group that starts earlier was assigned to another node after this
+    /// group came here.
     fn follows(&self, i: usize, epoch: Epoch) -> Option<Then> {
         let group = &self.config.groups[i];
         if group.with.is_empty() {

@@ -1,25 +1,29 @@
-//! The cluster as one node sees it, and its one function.
+//! The cluster state machine of one node, and its main function, [`Cluster::handle`].
 //!
-//! Each turn: first the clock (a term whose deadline has passed is over before anything else is believed), then the event,
-//! then whatever follows: read, look at the others, join, beat, accept and give, write down.
+//! Each call takes these steps:
 //!
-//! | rule | room |
+//! 1. Check the clock, so that an expired term ends before any event is handled.
+//! 2. Handle the input event.
+//! 3. Do whatever follows: read the store, detect dead nodes, join, send a heartbeat, start and assign
+//!    groups, and publish their status.
+//!
+//! | topic | module |
 //! |---|---|
-//! | this node's term: joining, beats, deadline, the end | `term` |
-//! | how long the right lasts after a beat, and in a pause; what others know of it | `rhythm` |
+//! | this node's term: joining, heartbeats, lease and expiry | `term` |
+//! | longer leases during a pause, and announcing them | `pause` |
 //! | changing `timing` within a term | `retiming` |
-//! | what is known of the register, and when it is doubted | `reading` |
-//! | who else is alive | `sight` |
+//! | reading and watching the cluster state; detecting an outdated store | `watch` |
+//! | which other nodes are alive | `liveness` |
 //! | where a group may run | `place` |
-//! | what of each group is here; the one function that writes it | `groups` |
+//! | the state of each group on this node | `groups` |
 //! | why a group leaves this node | `handover` |
-//! | what is done before it may | `prepare` |
-//! | when it goes back to a better one | `failback` |
-//! | owners: given on, taken from the dead, given for the first time; fencing | `owners`, `fencing` |
-//! | one decision under way at a time; what became of it | `transactions` |
-//! | states of groups, probes: what is written for others to read | `status_writer` |
-//! | words of persons | `requests` |
-//! | what would happen if | `foresee` |
+//! | the `before_move` command | `prepare` |
+//! | returning to a preferred node | `failback` |
+//! | assigning owners, taking over from dead nodes, and fencing | `owners`, `fencing` |
+//! | transactions in flight and their results | `transactions` |
+//! | publishing group states and probe results | `status_writer` |
+//! | operator requests | `requests` |
+//! | previews of node failures | `foresee` |
 
 use super::fencing::Fence;
 use super::groups::Part;
@@ -35,68 +39,74 @@ use crate::time::Time;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// One node's part in a cluster.
+/// The cluster state machine of one node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Cluster {
-    /// Groups in the order in which they start.
+    // The model checker (`tests/cluster_model/canon.rs`) classifies the numbers in the `Debug` output by
+    // field name. Update it when you rename a field such as `seen`, `revision` or `last_id`, here or in a
+    // nested type.
+    /// The configuration, with the groups sorted into start order.
     pub(super) config: Config,
     /// The timing that was configured last. `config.timing` is the timing in effect, which follows it as soon as that is safe.
     pub(super) wanted: Timing,
     pub(super) now: Time,
-    /// Wall clock of this turn, milliseconds since 1970: written into the register for people, never compared.
+    /// The wall clock of this turn, in milliseconds since 1970. It is stored for display and never compared.
     pub(super) wall: u64,
     pub(super) life: Life,
     pub(super) reading: Reading,
+    /// This node's copy of the cluster state.
     pub(super) register: Register,
-    /// The greatest revision known of: from the watch, or from what became of a transaction.
+    /// The highest revision seen so far, from the watch or from the result of a transaction.
     pub(super) seen: u64,
-    /// Since when the watch has not shown what is known of.
+    /// Since when the watch has been lagging behind `seen`.
     pub(super) behind: Option<Time>,
-    /// The store is at this revision, and older than what was seen of it.
+    /// The store's revision, if the store is older than `seen`.
     pub(super) older: Option<u64>,
-    /// Until then another node may be at work by what the store said before it was older.
+    /// Until when another node may still have a lease that was granted before the store lost data.
     pub(super) others: Time,
-    /// The last term that is known to have been this node's own.
+    /// The last term known to have belonged to this machine.
     pub(super) mine: Term,
-    /// When something in this node's name was last seen to change, or read for the first time.
+    /// When the epoch key or heartbeat key with this node's name was first read or last seen to change.
     pub(super) named: Time,
-    /// Another one has this node's name, and that was told.
+    /// Another machine is using this node's name, and this has been reported.
     pub(super) taken: bool,
     pub(super) pause: Option<Paused>,
     pub(super) sights: BTreeMap<Name, Seen>,
-    /// One for each group of `config`.
+    /// The local state of each group, in the same order as `config.groups`.
     pub(super) parts: Vec<Part>,
     pub(super) fences: BTreeMap<Name, Fence>,
-    /// Whose power this node has cut, and when last.
+    /// When this node last cut the power of each node.
     pub(super) cuts: BTreeMap<Name, Time>,
-    /// How long each node that was back before its power was cut is given to boot.
+    /// The time to boot for each node that came back before its power was cut.
     pub(super) boots: BTreeMap<Name, Duration>,
     pub(super) deciding: InFlight,
     pub(super) reporting: InFlight,
     pub(super) pending: Vec<Pending>,
-    /// Requests that are done at these revisions, which the watch has not shown yet.
+    /// Committed requests with their revisions. Each is answered once the watch has reached that revision.
     pub(super) unseen: Vec<(u64, ReqId)>,
-    /// Nodes that are taken away in several parts, each with the request that waits for the last one.
+    /// Nodes whose removal takes several transactions, each with the request that waits for the last one.
     pub(super) removing: Vec<(ReqId, Name)>,
     pub(super) last_id: u64,
-    /// This node stops, and who asked for it.
+    /// The `Leave` requests to answer, if this node is leaving the cluster.
     pub(super) leaving: Option<Vec<ReqId>>,
     /// Something has changed that decisions depend on.
     pub(super) dirty: bool,
-    /// Or will have at this time.
+    /// When decisions must be evaluated again even if nothing else changes.
     pub(super) wake: Option<Time>,
 }
 
 impl Cluster {
-    /// A node that joins anew. Nothing of any group may run on it: the embedder has seen to that. The first effects come
-    /// out of the first call of `handle`.
+    /// Creates a node that joins with a new term. The embedder must have made sure that no group is running
+    /// on it. The first call of `handle` produces the first effects.
     pub fn new(config: Config, now: Time) -> Cluster {
         Cluster::with_life(config, now, Life::Outside { again: now }, 0)
     }
 
-    /// A daemon that goes on with the term of the one before it: same keeper, same processes, same epochs, if the deadline
-    /// stands. Else the term is ended first, and the node joins anew. `config.timing` must not have a longer `hold` than the
-    /// timing that was in effect; change it afterwards with [`Cluster::configure`].
+    /// Creates a node that continues the term of the previous daemon, with the same keeper, processes and
+    /// epochs. If the lease has expired, the term is ended and the node joins again.
+    ///
+    /// `config.timing` must not have a longer `hold` than the timing that was in effect; change it afterwards
+    /// with [`Cluster::configure`].
     pub fn resume(config: Config, saved: Saved, now: Time) -> Cluster {
         let mut cluster = Cluster::with_life(config, now, Life::Outside { again: now }, saved.seen);
         cluster.resume_term(&saved);
@@ -141,9 +151,11 @@ impl Cluster {
         }
     }
 
-    /// Decides what follows from `event` at `now` (on the clock that runs on through suspend) and appends it to `effects`.
-    /// Total: any event in any state. A `now` before that of the last call counts as the same moment. `wall` (milliseconds
-    /// since 1970) is only written down.
+    /// Handles `event` at time `now` and appends the resulting effects. Any event is accepted in any state.
+    ///
+    /// `now` must come from a clock that keeps running during suspend; a time before that of the previous
+    /// call is treated as no time having passed. `wall` is the wall clock in milliseconds since 1970, and is
+    /// only recorded.
     pub fn handle(&mut self, now: Time, wall: u64, event: Event, effects: &mut Vec<Effect>) {
         if let Some(due) = self.next_deadline() {
             self.slept(now.since(due));
@@ -194,14 +206,15 @@ impl Cluster {
         }
     }
 
-    /// When `handle` must be called at the latest, with [`Event::Tick`] if nothing else happens. Waking earlier is harmless.
+    /// Returns the latest time at which `handle` must be called again, with [`Event::Tick`] if nothing else
+    /// happens. An earlier call is harmless.
     pub fn next_deadline(&self) -> Option<Time> {
         let moments = [self.term_deadline(), self.reading_deadline(), self.sight_deadline(), self.wake];
         let next = moments.into_iter().flatten().min();
         if self.dirty { Some(self.now) } else { next }
     }
 
-    /// What is known here, for people and for foresight.
+    /// Returns this node's view of the cluster, for status output and previews.
     pub fn view(&self) -> View {
         View {
             register: self.register.clone(),
@@ -216,7 +229,8 @@ impl Cluster {
         }
     }
 
-    /// What the next daemon of this node must know; `None`: no term stands, it joins anew.
+    /// Returns the state that the next daemon needs to resume. `None` means that there is no term, so the
+    /// next daemon joins again.
     pub fn saved(&self) -> Option<Saved> {
         let standing = self.standing()?;
         let held = self.config.groups.iter().zip(&self.parts);
@@ -229,7 +243,7 @@ impl Cluster {
         })
     }
 
-    /// Whether the keeper can hold a deadline farther ahead: [`Config::lasting`].
+    /// Sets [`Config::lasting`]: whether the keeper supports temporarily longer leases.
     pub fn may_last(&mut self, lasting: bool) {
         self.dirty |= self.config.lasting != lasting;
         self.config.lasting = lasting;
@@ -256,7 +270,7 @@ impl Cluster {
         self.dirty = true;
     }
 
-    /// A number for a transaction, an arming.
+    /// Returns a new transaction ID.
     pub(super) fn next_id(&mut self) -> u64 {
         self.last_id += 1;
         self.last_id
@@ -274,7 +288,7 @@ impl Cluster {
         self.index(group).map(|i| &self.parts[i])
     }
 
-    /// Nodes that have ever joined.
+    /// Returns all nodes that have ever joined.
     pub(super) fn nodes(&self) -> impl Iterator<Item = &Name> {
         self.register.entries.keys().filter_map(|key| match key {
             Key::Epoch(node) => Some(node),

@@ -1,35 +1,38 @@
-//! Which node of a cluster runs which tree: the second pure function of the house.
+//! Decides which node of a cluster runs which tree. Like the supervision engine, this is a pure state
+//! machine.
 //!
-//! A tree with `[failover]` is a *group*. `Cluster::handle` takes the time and one [`Event`] and appends [`Effect`]s,
-//! as the engine of trees does, and knows nothing of it: it says "start this group", and is told "it is up", "it has
-//! given up". There is one `Cluster` on each node; they meet in a *register*, a few keys in a store that is
-//! linearizable (etcd), and nowhere else.
+//! A tree with a `[failover]` table is a *group*. `Cluster::handle` takes the time and one input [`Event`],
+//! and appends [`Effect`]s. It knows nothing about supervision: it requests that a group be started, and
+//! learns that the group is up or has given up. Each node has one `Cluster`. Nodes communicate only through
+//! the *cluster state* ([`Register`]), a few keys in a linearizable store (etcd).
 //!
-//! # The protocol: a heartbeat register with epochs
+//! # The protocol: heartbeats and epochs
 //!
-//! * Time belongs to the nodes, not to the store. A node may run its groups until its *deadline*: [`Timing::hold`] after
-//!   the **sending** of the last beat that the register has confirmed. Past it, the node kills.
-//! * Another node may take over what it has watched in vain for [`Timing::wait`] **on its own clock**. Since
-//!   `hold < wait`, the one has ended before the other begins, whoever was frozen, cut off or slow.
-//! * The takeover is one transaction: *if the beat and the epoch of the dead node are still those I have seen*, its epoch is
-//!   raised (which refuses every beat it may still send) and all its groups get new owners, in one decision.
-//! * Whoever owns a group in which *life* is the revision of its owner key: the group's [`Epoch`], its fencing token.
-//!   It only rises, and each has one owner.
-//! * While a node's epoch stands, only that node changes the owner of a group it owns: it gives the group to the
-//!   next one (a planned move, a tree that gave up) when nothing of it runs any more.
+//! * A node may run its groups until its lease expires. That *deadline* is [`Timing::hold`] after the node
+//!   **sent** the last heartbeat that the store confirmed. At the deadline the node kills its groups.
+//! * Another node may take over after it has seen no heartbeat for [`Timing::wait`] **on its own clock**.
+//!   Since `hold < wait`, the old owner has stopped before the new one starts, even if a node was frozen,
+//!   partitioned or slow.
+//! * A takeover is one transaction, which succeeds only if the heartbeat key and the epoch key of the dead
+//!   node are unchanged. It rewrites the epoch key, so that any late heartbeat is refused, and gives the
+//!   node's groups new owners.
+//! * The revision of a group's owner key is the group's [`Epoch`], which is its fencing token. It only
+//!   increases, and each epoch has one owner.
+//! * While a node's term is valid, only that node changes the owner of its groups. It hands a group over (for
+//!   a planned move, or because the tree gave up) only after the group has fully stopped.
 //!
-//! No lease, no lock, and no clock of the store takes part.
+//! The nodes do all timekeeping. The protocol uses none of etcd's leases, locks or clocks.
 //!
-//! | rule | room |
+//! | topic | module |
 //! |---|---|
-//! | how long is waited for what | [`timing`] |
-//! | what a group asks for | [`group`] |
-//! | this node's part, what outlives its daemon, what people see | [`config`] |
-//! | keys, values, transactions; what is known of them here | [`register`] |
-//! | the machine: one turn, and which room has which rule | `machine` |
-//! | where a group may run, and why not | [`place`] |
-//! | what would happen if | [`foresee`] |
-//! | what wakes a cluster, what it asks for, what it tells | [`event`], [`effect`], [`fact`] |
+//! | heartbeat interval, lease time and takeover delay | [`timing`] |
+//! | the failover settings of a group | [`group`] |
+//! | this node's configuration, saved state and view | [`config`] |
+//! | keys, values and transactions of the cluster state | [`register`] |
+//! | the main loop, with an index of the private modules | `machine` |
+//! | placement of groups on nodes | [`place`] |
+//! | previews of node failures | [`foresee`] |
+//! | input events, effects, and events for the history | [`event`], [`effect`], [`fact`] |
 
 pub mod config;
 pub mod effect;
@@ -68,15 +71,17 @@ pub use timing::Timing;
 
 use std::sync::Arc;
 
-/// Name of a node or of a group.
+/// The name of a node or a group.
 pub type Name = Arc<str>;
 
-/// The revision at which a group was given to its owner: rises with every owner, is never used twice, and is the
-/// token that a service shows to what it shares with other nodes (`FENCING_TOKEN`).
+/// The store revision at which a group was assigned to its owner. It increases with every assignment and is
+/// never reused. Services present it to shared resources as their fencing token (`FENCING_TOKEN`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Epoch(pub u64);
 
-/// One life of a node in the cluster, from its joining to the end of its right to run anything: the number in its epoch
-/// key. The keeper arms deadlines for one term at a time, and for none that has ended.
+/// The number of one period of a node's membership, from joining until it loses or gives up its lease. It is
+/// stored in the node's epoch key.
+///
+/// The keeper enforces deadlines for one term at a time, and never for a term that has ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Term(pub u64);

@@ -1,12 +1,17 @@
-//! Whose a group is to be: given on by its owner, taken from the dead, given to somebody who has none.
+//! Assigns owners to groups: handovers by the owner, takeovers from dead nodes, and groups without an owner.
 //!
-//! All that can be decided at one moment is decided in one transaction, from the register as it is known here: its
-//! conditions are this node's own epoch, the owner key of each group that is given, and the epoch of each node that is
-//! given one. While a node's epoch stands, only that node gives its groups away. Ending the term of a dead one is
-//! conditioned on its epoch *and its beat*: it fails if that node is not dead.
+//! Everything that can be decided at one time goes into one transaction, based on the local copy of the
+//! cluster state. The transaction requires these keys to be unchanged:
 //!
-//! A group is *free* if nobody has it, or the node in whose name it is has no term any more. Whoever has its tree may give
-//! it out; the node it goes to at once, the others each a little later, should that one not do it.
+//! * this node's epoch key;
+//! * the owner key of each group that is assigned;
+//! * the epoch key of each node that receives a group;
+//! * to end a dead node's term, its epoch key *and its heartbeat key*, so that the transaction fails if the
+//!   node is alive.
+//!
+//! During a node's term, only that node reassigns its groups. A group is *unowned* if it has no owner or its
+//! owner's term has ended. Any node that has the group's tree may assign it. The receiving node does so at
+//! once; the others follow at staggered times in case it does not.
 
 use super::groups::{Here, Then};
 use super::machine::Cluster;
@@ -18,10 +23,10 @@ use crate::time::Time;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Between one challenger and the next.
+/// The delay between nodes that would otherwise attempt the same decision at the same time.
 pub(super) const STEP: Duration = Duration::from_millis(50);
 
-/// A transaction being put together.
+/// A transaction under construction.
 #[derive(Default)]
 pub(super) struct Draft {
     pub conditions: Vec<Condition>,
@@ -29,6 +34,7 @@ pub(super) struct Draft {
 }
 
 impl Draft {
+    /// Adds the condition that `key` was last written at `revision`.
     pub fn require(&mut self, key: Key, revision: u64) {
         let condition = Condition::At(key, revision);
         if !self.conditions.contains(&condition) {
@@ -36,8 +42,8 @@ impl Draft {
         }
     }
 
-    /// Stores take 128 of each in one transaction as they come (etcd's `--max-txn-ops`): what does not fit follows in
-    /// the next.
+    /// Returns whether the transaction is close to etcd's default limit of 128 conditions and 128 writes
+    /// (`--max-txn-ops`). Whatever does not fit goes into the next transaction.
     pub fn is_full(&self) -> bool {
         self.conditions.len().max(self.writes.len()) > 120
     }
@@ -47,11 +53,11 @@ impl Draft {
     }
 }
 
-/// Why a group may be given out by this node.
+/// Why this node may assign a group.
 enum Free {
-    /// It never had an owner, or none was able: now one is.
+    /// The group never had an owner, or no node was able to run it.
     Nobody,
-    /// The node in whose name it is has no term.
+    /// The term of the group's owner has ended.
     From { node: Name, why: Why },
 }
 
@@ -63,7 +69,8 @@ impl Cluster {
         Board::new(&self.register, &self.config.groups, presence)
     }
 
-    /// What is known is no older than this node's own term, and the deadline stands.
+    /// Returns whether this node may make decisions. It needs a lease that the keeper has acknowledged, and a
+    /// copy of the cluster state that is no older than its term.
     pub(super) fn may_decide(&self) -> bool {
         self.reading.is_known()
             && self
@@ -71,7 +78,7 @@ impl Cluster {
                 .is_some_and(|standing| standing.armed && standing.revision <= self.register.revision)
     }
 
-    /// One decision, if one is to be made.
+    /// Sends one transaction with all ownership changes that are due, if there are any.
     pub(super) fn decide(&mut self, effects: &mut Vec<Effect>) {
         if !self.may_decide() {
             return;
@@ -103,7 +110,7 @@ impl Cluster {
         }
     }
 
-    /// Writes the owner of a group, if it is still the one that is known.
+    /// Adds a change of the group's owner to the transaction, on condition that the owner key is unchanged.
     fn give(&self, i: usize, to: Option<&Name>, why: Why, board: &mut Board, draft: &mut Draft) {
         let group = &self.config.groups[i].name;
         let before = self.register.owner(group);
@@ -133,9 +140,9 @@ impl Cluster {
         board.give(group, to.cloned());
     }
 
-    // ------------------------------------------------------------------ from this node
+    // ------------------------------------------------------------------ handovers from this node
 
-    /// Gives on what is down here, and what is in this node's name and runs nowhere.
+    /// Reassigns the groups that this node has released, and those whose assignment to this node is stale.
     fn give_on(&self, board: &mut Board, draft: &mut Draft) {
         let maintenance = self.register.maintenance().is_some();
         for i in 0..self.parts.len() {
@@ -181,12 +188,12 @@ impl Cluster {
         let elsewhere = Wanted { prefer: then.to.as_ref().or(wish), except: Some(me), patient: false };
         match board.place(group, elsewhere) {
             Placed::On(node) => self.give(i, Some(&node), then.why.clone(), board, draft),
-            // Rather here again than nowhere, unless it has failed here or this node leaves.
+            // Run the group here again rather than nowhere, unless it failed here or this node is leaving.
             _ => self.give_if_able(i, then.why.clone(), Wanted::default(), board, draft),
         }
     }
 
-    /// Where it can go; to nobody if no node is able.
+    /// Assigns a group to the best eligible node, or marks it as broken if there is none.
     fn give_if_able(&self, i: usize, why: Why, wanted: Wanted, board: &mut Board, draft: &mut Draft) {
         match board.place(&self.config.groups[i], wanted) {
             Placed::On(node) => self.give(i, Some(&node), why, board, draft),
@@ -195,15 +202,14 @@ impl Cluster {
         }
     }
 
-    /// What stands in this node's name and will not as soon as it has been decided: there is something left to do before it
-    /// can leave.
+    /// Returns whether this node still owns groups that it must reassign before it can leave.
     pub(super) fn owns_what_it_could_give(&self) -> bool {
         self.register.maintenance().is_none() && (0..self.parts.len()).any(|i| self.mine(i).is_some())
     }
 
-    // ------------------------------------------------------------------ from the dead
+    // ------------------------------------------------------------------ takeovers from dead nodes
 
-    /// Ends the term of a silent node in whose name there are groups; they are free with that. One node at a time.
+    /// Ends the term of one silent node that owns groups, and reassigns those groups that need no fencing.
     fn take_from_the_dead(&self, board: &mut Board, draft: &mut Draft, wake: &mut Vec<Time>) {
         for (node, seen) in self.sights.iter().filter(|(_, seen)| seen.silent) {
             let Some(member) = self.register.member(node).filter(|member| member.fenced.is_none()) else {
@@ -247,8 +253,8 @@ impl Cluster {
             .any(|(_, value)| matches!(value, Value::Owner(owner) if owner.node.as_ref() == Some(node)))
     }
 
-    /// How many are to challenge a dead node before this one: those that stand earlier in the list of the first of its
-    /// groups, then by name.
+    /// Returns how many live nodes get to act on a dead node before this one does. Nodes are ranked by their
+    /// position in the list of the dead node's first group, then by name.
     pub(super) fn rank_against(&self, dead: &Name) -> u32 {
         let first = self.config.groups.iter().find(|group| {
             self.register.owner(&group.name).is_some_and(|(_, owner)| owner.node.as_ref() == Some(dead))
@@ -262,9 +268,9 @@ impl Cluster {
         alive.filter(|node| place(node) < own).count() as u32
     }
 
-    // ------------------------------------------------------------------ to somebody
+    // ------------------------------------------------------------------ groups without an owner
 
-    /// Since when each group is free, on this node's clock.
+    /// Records since when each group has been unowned, on this node's clock.
     fn note_who_is_free(&mut self) {
         for i in 0..self.parts.len() {
             let free = self.free(i).is_some();
@@ -273,7 +279,7 @@ impl Cluster {
         }
     }
 
-    /// Whether a group is free.
+    /// Returns why a group is unowned, or `None` if it has an owner or is meant to stay stopped.
     fn free(&self, i: usize) -> Option<Free> {
         let Some((_, owner)) = self.register.owner(&self.config.groups[i].name) else {
             return Some(Free::Nobody);
@@ -297,7 +303,7 @@ impl Cluster {
         self.sights.get(node).map_or(0, |seen| self.now.since(seen.at).as_millis() as u64)
     }
 
-    /// Gives free groups to the best node.
+    /// Assigns each unowned group to the best node.
     fn give_out(&self, board: &mut Board, draft: &mut Draft, wake: &mut Vec<Time>) {
         let Some(standing) = self.standing() else { return };
         let watched = standing.since + self.config.timing.wait;
@@ -316,7 +322,7 @@ impl Cluster {
                             None => continue,
                         }
                     }
-                    // Its epoch key was taken away by hand: it knows by then.
+                    // The owner's epoch key was deleted manually. After `wait`, the owner has noticed that.
                     (why, _) if self.register.member(&node).is_none() => {
                         (why, since + self.config.timing.wait)
                     }
@@ -334,7 +340,8 @@ impl Cluster {
                         self.give(i, Some(&node), why, board, draft);
                     }
                 }
-                // Whoever waits for it will hear of it, or has waited long enough then.
+                // Either the awaited node sends a heartbeat, which triggers a new decision, or the wait for
+                // it times out.
                 Placed::WaitsFor(_) => wake.extend((watched > self.now).then_some(watched)),
                 Placed::Nobody(reasons) => {
                     let owner = self.register.owner(&group.name).map(|(_, owner)| owner);
@@ -351,7 +358,8 @@ impl Cluster {
         }
     }
 
-    /// How many are to give a group to `to` before this node does: that node itself, then the others by name.
+    /// Returns how many nodes get to assign a group to `to` before this one does. The receiving node comes
+    /// first, then the others by name.
     fn rank_for(&self, group: &super::Group, to: &Name, board: &Board) -> u32 {
         let me = &self.config.me;
         if to == me {
@@ -361,7 +369,7 @@ impl Cluster {
         1 + others.filter(|node| **node != *to && **node < *me).count() as u32
     }
 
-    /// Takes away the notes that groups gave up here, each when its time is over.
+    /// Deletes the expired records of groups that gave up on this node.
     fn forgive(&self, draft: &mut Draft, wake: &mut Vec<Time>) {
         for (group, part) in self.config.groups.iter().zip(&self.parts) {
             let Some(at) = part.forgive else { continue };
@@ -375,7 +383,7 @@ impl Cluster {
         }
     }
 
-    /// Takes away wishes that cannot be met.
+    /// Deletes move requests that cannot be carried out.
     fn forget(&self, draft: &mut Draft) {
         for (group, part) in self.config.groups.iter().zip(&self.parts) {
             let key = Key::Move(group.name.clone());
@@ -389,7 +397,7 @@ impl Cluster {
         }
     }
 
-    /// When the notes that groups gave up here are to be taken away.
+    /// Sets the expiry time of each record that a group gave up on this node.
     pub(super) fn count_avoids(&mut self) {
         for i in 0..self.parts.len() {
             let group = &self.config.groups[i];

@@ -1,46 +1,54 @@
-//! Where a group may run: one pure function for takeover, move, drain, failback and foresight.
+//! Placement: chooses a node for a group. Takeovers, moves, drains, failbacks and previews all use this one
+//! pure function.
 //!
-//! A node is *able* to run a group if it is in the group's list, has its tree, is alive, is not drained, the group has not
-//! given up there lately, and nothing runs there that the group must be apart from. Among able nodes the one wins on which
-//! the group is with the most of those it is to be with, then the one that stands first in its list. Something that runs
-//! is not moved by this: it is asked only when a group needs a place.
+//! A node is *eligible* for a group if all of these are true:
+//!
+//! * The node is in the group's list and has its tree.
+//! * The node is alive and not drained.
+//! * The group has not given up on the node recently.
+//! * The node runs no group that must be kept `apart` from this one.
+//!
+//! The eligible node that colocates the group with most of its `with` groups wins. Ties go to the node that
+//! comes first in the group's list. Placement is consulted only when a group needs a node, so it never moves
+//! a running group by itself.
 
 use super::register::Order;
 use super::{Group, Name, Register, Value};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// What is known of a node.
+/// What is known about whether a node is alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Presence {
-    /// It beats.
+    /// The node is sending heartbeats.
     Alive,
-    /// It may: it was read of, and not watched for long enough.
+    /// The node is listed in the cluster state, but has not been watched long enough to know whether it is
+    /// alive.
     Doubtful,
-    /// It has never joined, or left in order.
+    /// The node has never joined, or has left cleanly.
     Absent,
-    /// Its beats do not come.
+    /// The node's heartbeats have stopped.
     Silent,
-    /// Its term was ended by another node.
+    /// Another node has ended this node's term.
     Fenced,
 }
 
 /// Why a group cannot run on a node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Obstacle {
-    /// The group's list does not have it.
+    /// The node is not in the group's list.
     NotListed,
-    /// It does not have the tree.
+    /// The node does not have the group's tree.
     NoTree,
-    /// It cannot be relied on.
+    /// The node is not known to be alive.
     Away(Presence),
-    /// By a person.
+    /// An operator has drained the node.
     Drained(Order),
-    /// The group gave up there; its last words.
+    /// The group recently gave up on the node, for this reason.
     Avoided(String),
-    /// A group that it must not share a node with.
+    /// The node runs this group, which must be kept apart from the one being placed.
     Apart(Name),
-    /// It is to leave it.
+    /// The group is moving away from the node.
     Leaves,
 }
 
@@ -65,43 +73,43 @@ impl fmt::Display for Obstacle {
     }
 }
 
-/// What placement looks at, with what was decided but is not in the register yet.
+/// The input of placement: the cluster state, plus the assignments that are decided but not committed yet.
 pub(super) struct Board<'a> {
     pub register: &'a Register,
     pub groups: &'a [Group],
     pub presence: BTreeMap<Name, Presence>,
     /// Pairs of groups that must not share a node, as any node has announced them.
     pub apart: BTreeSet<(Name, Name)>,
-    /// Groups placed in this decision.
+    /// The assignments made in the current decision.
     pub given: BTreeMap<Name, Option<Name>>,
-    /// Where groups have just given up: group and node.
+    /// Failures that are not in the cluster state yet, as group, node and reason.
     pub shunned: Vec<(Name, Name, String)>,
 }
 
-/// What is asked of a placement beyond the rules.
+/// Additional constraints for one placement.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Wanted<'a> {
-    /// There if it is able, whatever stands before it.
+    /// Choose this node if it is eligible, regardless of its rank.
     pub prefer: Option<&'a Name>,
-    /// Not there.
+    /// Do not choose this node.
     pub except: Option<&'a Name>,
-    /// Nodes that are away may still come: one that stands earlier is waited for.
+    /// Wait for a better-ranked node that is not alive yet, because it may still join.
     pub patient: bool,
 }
 
-/// Where to.
+/// The result of placing a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Placed {
-    /// On this node.
+    /// The group should run on this node.
     On(Name),
-    /// Nowhere for now: that one may turn out to be able.
+    /// The decision has to wait, because this node may turn out to be eligible.
     WaitsFor(Name),
-    /// Nobody is able; of each node why not.
+    /// No node is eligible. Contains the reason for each node.
     Nobody(String),
 }
 
 impl<'a> Board<'a> {
-    /// Before anything is decided.
+    /// Creates a placement without any uncommitted assignments.
     pub fn new(register: &'a Register, groups: &'a [Group], presence: BTreeMap<Name, Presence>) -> Board<'a> {
         let announced = register.entries.values().filter_map(|(_, value)| match value {
             Value::Epoch(member) => Some(member.apart.iter().cloned()),
@@ -115,7 +123,7 @@ impl<'a> Board<'a> {
         self.presence.get(node).copied().unwrap_or(Presence::Absent)
     }
 
-    /// On which node a group is, as far as it is decided.
+    /// Returns the owner of a group, taking uncommitted assignments into account.
     pub fn node_of(&self, group: &Name) -> Option<&Name> {
         match self.given.get(group) {
             Some(node) => node.as_ref(),
@@ -123,13 +131,13 @@ impl<'a> Board<'a> {
         }
     }
 
-    /// What keeps a group from running on a node; empty: nothing.
+    /// Returns everything that prevents a group from running on a node.
     pub fn obstacles(&self, group: &Group, node: &Name) -> Vec<Obstacle> {
         let mut found = Vec::new();
         if !group.nodes.contains(node) {
             found.push(Obstacle::NotListed);
         }
-        // Who leaves has no trees any more.
+        // A node that is leaving announces that it has no trees.
         let leaves = self.register.member(node).is_some_and(|member| member.groups.is_empty());
         let presence = if leaves { Presence::Absent } else { self.presence(node) };
         if presence != Presence::Alive {
@@ -158,12 +166,12 @@ impl<'a> Board<'a> {
         found
     }
 
-    /// The first thing that keeps a group from running on a node and will not be gone as soon as that node is seen to beat.
+    /// Returns the first obstacle that would remain even if the node's first heartbeat arrived.
     pub fn obstacle(&self, group: &Group, node: &Name) -> Option<Obstacle> {
         self.obstacles(group, node).into_iter().find(|o| *o != Obstacle::Away(Presence::Doubtful))
     }
 
-    /// Of the groups it is to be with: how many would be elsewhere if it ran there.
+    /// Returns how many of the group's colocated groups would be on other nodes if the group ran on `node`.
     fn without(&self, group: &Group, node: &Name) -> usize {
         let mates = self.groups.iter().filter(|other| are_with(group, other));
         mates
@@ -174,7 +182,7 @@ impl<'a> Board<'a> {
             .count()
     }
 
-    /// Where a group shall run.
+    /// Chooses the node on which a group should run.
     pub fn place(&self, group: &Group, wanted: Wanted) -> Placed {
         let mut best: Option<((bool, usize, usize), &Name)> = None;
         let mut hoped: Option<((bool, usize, usize), &Name)> = None;
@@ -210,13 +218,13 @@ impl<'a> Board<'a> {
         }
     }
 
-    /// Notes what was decided.
+    /// Records an assignment that is not committed yet.
     pub fn give(&mut self, group: &Name, node: Option<Name>) {
         self.given.insert(group.clone(), node);
     }
 }
 
-/// Pairs of groups that must not share a node, the lesser name first.
+/// Returns the pairs of groups that must not share a node, each with the lesser name first.
 pub(super) fn pairs_apart(groups: &[Group]) -> Vec<(Name, Name)> {
     let pairs =
         groups.iter().flat_map(|group| group.apart.iter().map(|other| (group.name.clone(), other.clone())));
@@ -227,13 +235,13 @@ pub(super) fn pairs_apart(groups: &[Group]) -> Vec<(Name, Name)> {
     pairs
 }
 
-/// One of them asks to share a node with the other.
+/// Returns whether either group names the other in its `with` list.
 pub(super) fn are_with(a: &Group, b: &Group) -> bool {
     a.name != b.name && (a.with.contains(&b.name) || b.with.contains(&a.name))
 }
 
-/// Sorts groups into the order in which a node starts them: the greater priority first, and each after those that it is to
-/// be with; names decide between equals, and priority where groups ask for each other in a circle.
+/// Sorts groups into start order: by descending priority and then by name, with each group after those in its
+/// `with` list. Priority also breaks cycles of `with`.
 pub(super) fn in_starting_order(groups: &mut Vec<Group>) {
     groups.sort_by(|a, b| b.priority.cmp(&a.priority).then_with(|| a.name.cmp(&b.name)));
     let mut left = std::mem::take(groups);

@@ -1,8 +1,8 @@
-//! What is done before a group moves, while it still runs: `before_move`, a snapshot of its data say. If it fails, the group
-//! stays.
+//! Runs a group's `before_move` command, such as a data snapshot, while the group is still running. If the
+//! command fails, the group stays.
 //!
-//! Only moves that can wait are held up by it: a person's, a drain, the return to a better node, following another group.
-//! A node that dies asks nobody, and one that stops or cannot run the group has no choice.
+//! Only moves that can wait are delayed by it: an operator's move, a drain, a failback, and following a
+//! colocated group. It does not run when a node dies, shuts down or cannot run the group.
 
 use super::groups::{Here, Then};
 use super::machine::Cluster;
@@ -11,15 +11,16 @@ use super::{Effect, Epoch, Fact, Key, Name};
 use crate::time::Time;
 use std::time::Duration;
 
-/// What no person asked for is tried again after this time.
+/// The delay before a failed command is retried for an automatic move.
 const AGAIN: Duration = Duration::from_secs(600);
 
-/// The last time something was done before a move.
+/// One run of the `before_move` command.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Preparation {
     epoch: Epoch,
     why: Why,
-    /// Of the wish or the drain in the register: the same words, said again, are a new wish.
+    /// The revision of the move or drain request, which distinguishes a repeated request from the earlier
+    /// one.
     revision: u64,
     state: State,
 }
@@ -27,14 +28,16 @@ pub(super) struct Preparation {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum State {
     Runs,
-    /// It holds for the decisions of this moment.
+    /// The command succeeded at this time. The result is valid only for decisions made at that same time.
     Done(Time),
-    /// Not tried again before then; `None`: a person has to ask anew.
+    /// The command failed and is not retried before this time. `None` means that an operator has to repeat
+    /// the request.
     Failed(Option<Time>),
 }
 
 impl Cluster {
-    /// Whether a group may leave this node now; else what has to be done first is under way, or has failed.
+    /// Returns whether a group may leave this node now. Starts the `before_move` command if it has to run
+    /// first.
     pub(super) fn may_leave(
         &mut self,
         i: usize,
@@ -43,7 +46,7 @@ impl Cluster {
         effects: &mut Vec<Effect>,
     ) -> bool {
         let can_wait = matches!(then.why, Why::Moved(_) | Why::Drained(_) | Why::Failback | Why::Follows(_));
-        // One that is not up has nothing to keep, and may never be.
+        // A group that is not up has no data to preserve, and may never come up.
         let is_up = matches!(self.parts[i].here, Here::Active { .. });
         if !self.config.groups[i].prepares || !can_wait || !is_up {
             return true;
@@ -70,12 +73,13 @@ impl Cluster {
         false
     }
 
-    /// Nothing is to move it any more, a drain say for want of another node: when there is a reason again it is tried again.
+    /// Forgets a failed command once the group has no reason to move, for example because a drain has no
+    /// target node. The command runs again when there is a new reason.
     pub(super) fn forget_refusal(&mut self, i: usize) {
         self.parts[i].preparation.take_if(|last| last.state == State::Failed(None));
     }
 
-    /// What came of it.
+    /// Handles the result of the `before_move` command.
     pub(super) fn prepared(
         &mut self,
         group: &Name,
@@ -96,7 +100,7 @@ impl Cluster {
         self.dirty = true;
         if let Err(words) = result {
             effects.push(Effect::Fact(Fact::NotMoved { group: group.clone(), why: words }));
-            // One that was said meanwhile is another.
+            // A move request that was made in the meantime is a new request, and is kept.
             if wish == Some(self.register.revision_of(&Key::Move(group.clone()))) {
                 self.parts[i].forget = wish;
             }

@@ -1,9 +1,10 @@
-//! What is known of the register, and when it is not believed.
+//! Keeps the local copy of the cluster state up to date, and detects a store that has lost data.
 //!
-//! The whole is read once and then followed by the watch; after a gap it is read again. Revisions only rise: a store that
-//! answers with less than was seen was emptied or restored, and a term that stands by what was seen is ended rather than
-//! run in doubt. Nothing is believed of it until it has gone beyond that, which a person can bring about by one word
-//! ([`super::Request::Restored`]): the store then counts on from there, and all nodes believe it again.
+//! The whole state is read once and then followed with a watch. After a gap in the watch it is read again.
+//!
+//! Revisions only increase, so a store that reports a lower revision than was seen before has been emptied or
+//! restored. The current term is then ended, and the store is not trusted until its revision has caught up.
+//! An operator can force that with [`super::Request::Restored`], after which all nodes trust the store again.
 
 use super::machine::Cluster;
 use super::register::{Owner, Why};
@@ -11,16 +12,16 @@ use super::{Effect, Epoch, Fact, Key, Value};
 use crate::time::Time;
 use std::collections::BTreeMap;
 
-/// See the module.
+/// How current the local copy of the cluster state is.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Reading {
-    /// Not asked for yet.
+    /// No read has been requested yet.
     Not,
-    /// Asked for, when that much had been seen.
+    /// A read was requested at `since`, when `seen` was the highest known revision.
     Asked { since: Time, seen: u64 },
-    /// Known, and watched.
+    /// The state has been read and is being watched.
     Known,
-    /// Older than what was seen; asked for again then.
+    /// The store is older than data already seen. It is read again at `again`.
     Doubted { again: Time },
 }
 
@@ -31,7 +32,7 @@ impl Reading {
 }
 
 impl Cluster {
-    /// Asks for the whole register, unless that is under way.
+    /// Requests a read of the whole cluster state, unless one is in progress.
     pub(super) fn ask(&mut self, effects: &mut Vec<Effect>) {
         if !matches!(self.reading, Reading::Asked { .. }) {
             self.reading = Reading::Asked { since: self.now, seen: self.seen };
@@ -76,7 +77,7 @@ impl Cluster {
         match self.reading {
             Reading::Asked { seen, .. } if revision < seen => return self.doubt(revision, effects),
             Reading::Asked { .. } => {}
-            // The answer to an asking of before.
+            // This is a late response to an earlier read.
             _ if revision < self.register.revision || !self.reading.is_known() => return,
             _ => {}
         }
@@ -144,7 +145,7 @@ impl Cluster {
         }
     }
 
-    /// Something was learnt.
+    /// Reacts to an update of the local copy that reached `revision`.
     fn news(&mut self, revision: u64, effects: &mut Vec<Effect>) {
         self.know(revision);
         if self.register.revision >= self.seen {
@@ -157,7 +158,7 @@ impl Cluster {
         }
     }
 
-    /// The store has gone so far.
+    /// Records that the store has reached `revision`, and notes whether the watch is behind.
     pub(super) fn know(&mut self, revision: u64) {
         self.seen = self.seen.max(revision);
         if self.register.revision < self.seen {
@@ -171,7 +172,8 @@ impl Cluster {
         }
     }
 
-    /// The store is older than what was seen.
+    /// Handles a store that is older than data already seen, by ending the term and discarding the local
+    /// copy.
     pub(super) fn doubt(&mut self, revision: u64, effects: &mut Vec<Effect>) {
         let first = self.older.replace(revision).is_none();
         if first {
@@ -196,18 +198,19 @@ impl Cluster {
         self.reading = Reading::Doubted { again: self.now + self.config.timing.hold };
     }
 
-    /// A person has said that the store counts: it is asked at once.
+    /// Reads an outdated store again at once, because an operator may just have confirmed it.
     pub(super) fn look_again(&mut self) {
         if let Reading::Doubted { again } = &mut self.reading {
             *again = self.now;
         }
     }
 
-    /// A key has changed; `live`: just now, not some time before.
+    /// Handles the change of one key. `live` is true if the watch has just delivered it, and false if a full
+    /// read found it.
     fn notice(&mut self, key: &Key, value: Option<&Value>, live: bool, effects: &mut Vec<Effect>) {
         match key {
             Key::Epoch(node) | Key::Beat(node) if *node == self.config.me => {
-                // While its own term stands it is this node itself that writes.
+                // During its own term, these writes come from this node itself.
                 if self.standing().is_none() {
                     self.named = self.now;
                 }
@@ -219,7 +222,7 @@ impl Cluster {
                     effects.push(Effect::Fact(Fact::NameTaken));
                 }
             }
-            // One that is removed was no sign of life.
+            // The deletion of a heartbeat key is not a sign of life.
             Key::Beat(node) if *node != self.config.me && value.is_some() => {
                 self.beat_seen(node, false, live, effects)
             }
@@ -241,7 +244,7 @@ impl Cluster {
         self.dirty |= !matches!(key, Key::Beat(_));
     }
 
-    /// A new owner is told by whoever decided it and by whoever it is.
+    /// Reports a new owner if this node made the decision or is the new owner.
     fn tell_owner(&self, key: &Key, revision: u64, owner: &Owner, effects: &mut Vec<Effect>) {
         let Key::Owner(group) = key else { return };
         let me = &self.config.me;

@@ -1,24 +1,23 @@
-//! The register: keys, values, transactions, and what is known of them here.
+//! The cluster state: its keys, values and transactions, and this node's copy of it.
 //!
-//! ```text
-//! node/N/epoch      term of N, its rhythm, the groups it could run      changed when N joins, or by whoever takes over from N
-//! node/N/beat       a counter, each beat one more                       by N alone, while its epoch key is as it wrote it
-//! node/N/drained    who drained it and why                              by a person, through any node
-//! node/N/off        a person has made sure that N is off                by a person, through any node; taken away by N
-//! group/G/owner     a node or nobody, since when and why                revision = the group's epoch
-//! group/G/state     starting, active, stopping, down (why)              for people and for failback; no decision about safety
-//! group/G/avoid/N   why it shall not run there for a while              by N, and taken away by N when its time is over
-//! group/G/move      a person wants it on another node                   taken away by the owner
-//! group/G/probe     whether a better node could run it, and its answer  asked by the owner, answered by that node
-//! maintenance       who wants nothing to move, and why; and for how     by a person
-//!                   long services run on without the store: a pause
-//! ```
+//! | key | content | written by |
+//! |---|---|---|
+//! | `node/N/epoch` | N's term, timing profile and groups | N, or the node that takes over from N |
+//! | `node/N/beat` | a heartbeat counter | N, while its epoch key is unchanged |
+//! | `node/N/drained` | who drained N, and why | an operator, through any node |
+//! | `node/N/off` | a confirmation that N is powered off | an operator, through any node; deleted by N |
+//! | `group/G/owner` | the owner, since when and why; its revision is G's epoch | the node that assigns G |
+//! | `group/G/state` | G's phase, for display and failback; safety never depends on it | the owner |
+//! | `group/G/avoid/N` | why G must not run on N for a while | N, which deletes it when it expires |
+//! | `group/G/move` | a request to move G | an operator; deleted by the owner |
+//! | `group/G/probe` | a probe request and its result | the owner, then the probed node |
+//! | `maintenance` | who enabled maintenance mode and why; the length of a pause | an operator |
 
 use super::{Epoch, Name, Term, Timing};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// What a key is about.
+/// A key of the cluster state.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Key {
     /// `node/N/epoch`
@@ -43,227 +42,231 @@ pub enum Key {
     Maintenance,
 }
 
-/// What stands under a key; each key has its own kind.
+/// A value of the cluster state. Each kind of key has its own kind of value.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Value {
-    /// Of [`Key::Epoch`].
+    /// The value of [`Key::Epoch`].
     Epoch(Member),
-    /// Of [`Key::Beat`].
+    /// The value of [`Key::Beat`].
     Beat(u64),
-    /// Of [`Key::Owner`].
+    /// The value of [`Key::Owner`].
     Owner(Owner),
-    /// Of [`Key::State`].
+    /// The value of [`Key::State`].
     State(State),
-    /// Of [`Key::Avoid`].
+    /// The value of [`Key::Avoid`].
     Avoid(Avoid),
-    /// Of [`Key::Move`].
+    /// The value of [`Key::Move`].
     Move(Wish),
-    /// Of [`Key::Probe`].
+    /// The value of [`Key::Probe`].
     Probe(Probe),
-    /// Of [`Key::Drained`] and [`Key::Maintenance`].
+    /// The value of [`Key::Drained`], and of [`Key::Maintenance`] in plain maintenance mode.
     Order(Order),
-    /// Of [`Key::Maintenance`], where services run on without the store.
+    /// The value of [`Key::Maintenance`] during a pause.
     Pause(Pause),
-    /// Of [`Key::Off`].
+    /// The value of [`Key::Off`].
     Off(Off),
 }
 
-/// What a node says of itself when it joins.
+/// The membership record that a node publishes when it joins.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Member {
-    /// One more with each joining and each takeover.
+    /// The node's term. It increases with each join and each takeover.
     pub term: Term,
-    /// Who has ended this node's term; itself: it left in order; `None`: the term stands.
+    /// The node that ended this term, which is the node itself if it left cleanly. `None` while the term is
+    /// valid.
     pub fenced: Option<Name>,
-    /// Its rhythm.
+    /// The node's timing profile.
     pub timing: Timing,
-    /// The groups whose trees it has.
+    /// The groups whose trees the node has.
     pub groups: Vec<Name>,
-    /// Pairs of groups of its trees that must not share a node: others need not have both trees to heed it.
+    /// Pairs of the node's groups that must not share a node. They are published so that other nodes can
+    /// respect them without having both trees.
     pub apart: Vec<(Name, Name)>,
-    /// Of each of these trees, and of its settings (without a name), a word that changes with its text: nodes that have different
-    /// versions tell people so. No decision looks at it.
+    /// A fingerprint of each tree file by name, and of the settings under an empty name. It is used only to
+    /// warn operators when nodes differ.
     pub versions: Vec<(Name, Name)>,
-    /// Wall clock at the joining, milliseconds since 1970; for people.
+    /// When the node joined, in milliseconds since 1970. For display only.
     pub since: u64,
 }
 
-/// Who has a group.
+/// The assignment of a group to a node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Owner {
-    /// `None`: nobody, until somebody is able.
+    /// The owner, or `None` if the group has none.
     pub node: Option<Name>,
-    /// Who had it before.
+    /// The previous owner.
     pub from: Option<Name>,
-    /// Why it is there: no move without a reason.
+    /// The reason for the assignment.
     pub why: Why,
-    /// Who decided that.
+    /// The node that made the decision.
     pub by: Name,
-    /// Wall clock of that, milliseconds since 1970; for people.
+    /// When the decision was made, in milliseconds since 1970. For display only.
     pub since: u64,
 }
 
-/// Why a group is where it is.
+/// The reason for a group's current assignment.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Why {
-    /// It had no owner and this node was the best able one.
+    /// The group had no owner, and this was the best eligible node.
     First,
-    /// The node it was on is dead; last beat seen so many milliseconds before the takeover, on the clock of who took over.
+    /// The previous owner died.
     Dead {
-        /// Milliseconds.
+        /// Milliseconds between its last heartbeat and the takeover, on the clock of the node that took over.
         silent: u64,
-        /// Whether it was fenced: `Some(true)` yes, `Some(false)` in vain.
+        /// Whether fencing succeeded, or `None` if it was not attempted.
         fenced: Option<bool>,
     },
-    /// The node it was on had joined anew: what it had before is given out again.
+    /// The previous owner rejoined with a new term, so its groups were assigned again.
     Rejoined,
-    /// It gave up there; the tree's last words.
+    /// The group gave up on its previous node, for this reason.
     GaveUp(String),
-    /// It was not ready in time there.
+    /// The group was not ready in time on its previous node.
     Late,
-    /// A person moved it.
+    /// An operator moved the group.
     Moved(Order),
-    /// The node it was on is being drained.
+    /// The previous owner is being drained.
     Drained(Order),
-    /// The node it was on was stopped in order.
+    /// The previous owner shut down cleanly.
     Left,
-    /// A better node has proved itself.
+    /// The group returned to a preferred node.
     Failback,
-    /// The failback has failed: back to where it was.
+    /// A failback failed for this reason, so the group returned to its previous node.
     Rollback(String),
-    /// It follows a group it is to be with, or makes room for one it must not be with.
+    /// The group followed this colocated group.
     Follows(Name),
-    /// A person stopped it, or it is done; its last words. Nobody has it until a person starts it.
+    /// An operator stopped the group, or it finished. It has no owner until an operator starts it. Contains
+    /// the reason.
     Stopped(String),
-    /// No node is able: each was tried and avoided, or is away. The sentence says of each node why not.
+    /// No node is eligible, because each one is avoided or unavailable. Contains the reason for each node.
     Broken(String),
 }
 
-/// How far a group is.
+/// The status of a group, as published by its owner.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct State {
-    /// Of which epoch.
+    /// The epoch that this status belongs to.
     pub epoch: Epoch,
-    /// How far it is.
+    /// The group's phase.
     pub phase: Phase,
-    /// Milliseconds its last start took from ownership to ready, as measured by its owner; for predictions.
+    /// Milliseconds from assignment to readiness at the group's last start, as measured by its owner. Used
+    /// for predictions.
     pub start_took: Option<u64>,
-    /// Milliseconds its last stop took.
+    /// Milliseconds that the group's last stop took.
     pub stop_took: Option<u64>,
-    /// Wall clock, milliseconds since 1970; for people.
+    /// When this status was written, in milliseconds since 1970. For display only.
     pub since: u64,
 }
 
-/// See [`State`].
+/// The phase of a group in its [`State`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Phase {
-    /// Its owner brings it up.
+    /// The owner is starting the group.
     Starting,
-    /// Ready.
+    /// The group is ready.
     Active,
-    /// Its owner brings it down.
+    /// The owner is stopping the group.
     Stopping,
-    /// Down: a person stopped it, or it shut itself down. It stays down until a person starts it.
+    /// An operator stopped the group, or it shut itself down. It stays down until an operator starts it.
     Stopped,
 }
 
-/// A person wants a group elsewhere.
+/// An operator's request to move a group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Wish {
-    /// Where; `None`: anywhere but here.
+    /// The target node, or `None` for any other node.
     pub to: Option<Name>,
-    /// Whose wish.
+    /// Who made the request, and why.
     pub order: Order,
 }
 
-/// A group gave up on a node.
+/// A record that a group gave up on a node, which is therefore avoided for a while.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Avoid {
-    /// Its last words.
+    /// Why the group gave up.
     pub why: String,
-    /// Wall clock, milliseconds since 1970; for people.
+    /// When the group gave up, in milliseconds since 1970. For display only.
     pub since: u64,
 }
 
-/// The owner of a group asks a better node whether the group could run there.
+/// A request from a group's owner that a preferred node test whether it could run the group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Probe {
-    /// The better node.
+    /// The node that is to run the probe.
     pub node: Name,
-    /// Of the ownership under which it is asked.
+    /// The group's epoch when the probe was requested.
     pub epoch: Epoch,
-    /// The answer, once there is one; else why not.
+    /// `None` until the probe has finished, then success or the reason for its failure.
     pub result: Option<Result<(), String>>,
 }
 
-/// A person's word.
+/// The author and comment of an operator's request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Order {
-    /// Who asked for it.
+    /// The operator who made the request.
     pub by: String,
-    /// Why, if it was said.
+    /// The reason, if one was given.
     pub text: Option<String>,
 }
 
-/// Nothing is done by itself, and services run on without the store.
+/// A pause: maintenance mode in which services keep running even without the store.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Pause {
-    /// Whose word.
+    /// Who made the request, and why.
     pub order: Order,
-    /// It is over by itself after so long, by the clock of each node since it has seen it.
+    /// The length of the pause. Each node measures it on its own clock, from when it first saw the pause.
     pub lasts: Duration,
 }
 
-/// A person has made sure that a node is off.
+/// An operator's confirmation that a node is powered off.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Off {
-    /// Whose word.
+    /// Who confirmed it, and why.
     pub order: Order,
-    /// In which of its terms.
+    /// The node's term at the time of the confirmation.
     pub term: Term,
 }
 
-/// What must hold for a transaction to be done.
+/// A precondition of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Condition {
-    /// The key was last written at this revision; 0: there is none.
+    /// The key was last written at this revision. Revision 0 means that the key does not exist.
     At(Key, u64),
 }
 
-/// What a transaction does.
+/// A change made by a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Write {
-    /// Writes.
+    /// Sets a key.
     Put(Key, Value),
-    /// Takes away; one that is not there is no error.
+    /// Deletes a key. A missing key is not an error.
     Delete(Key),
 }
 
-/// All or nothing: if all conditions hold, all writes are done, at one revision.
+/// An atomic transaction. If all conditions are met, all writes are committed at one revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Transaction {
-    /// What must hold.
+    /// The conditions that must all be met.
     pub conditions: Vec<Condition>,
-    /// What is done.
+    /// The changes to make.
     pub writes: Vec<Write>,
 }
 
-/// What is known of the register: everything in it at `revision`.
+/// A local copy of the whole cluster state at `revision`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Register {
-    /// All changes up to this one have been seen.
+    /// The revision up to which all changes are included.
     pub revision: u64,
     /// Each key with its value and the revision it was written at.
     pub entries: BTreeMap<Key, (u64, Value)>,
 }
 
 impl Register {
-    /// The revision a key was written at; 0: there is none.
+    /// Returns the revision at which a key was last written, or 0 if it does not exist.
     pub fn revision_of(&self, key: &Key) -> u64 {
         self.entries.get(key).map_or(0, |(revision, _)| *revision)
     }
 
-    /// What a node has said of itself.
+    /// Returns a node's membership record.
     pub fn member(&self, node: &Name) -> Option<&Member> {
         match self.entries.get(&Key::Epoch(node.clone())) {
             Some((_, Value::Epoch(member))) => Some(member),
@@ -271,7 +274,7 @@ impl Register {
         }
     }
 
-    /// Who has a group, and the epoch that began with it.
+    /// Returns a group's epoch and assignment.
     pub fn owner(&self, group: &Name) -> Option<(Epoch, &Owner)> {
         match self.entries.get(&Key::Owner(group.clone())) {
             Some((revision, Value::Owner(owner))) => Some((Epoch(*revision), owner)),
@@ -279,12 +282,12 @@ impl Register {
         }
     }
 
-    /// What stands under a key.
+    /// Returns the value of a key.
     pub fn get(&self, key: &Key) -> Option<&Value> {
         self.entries.get(key).map(|(_, value)| value)
     }
 
-    /// Why a group shall not run on a node.
+    /// Returns the record that a group gave up on a node, if there is one.
     pub fn avoid(&self, group: &Name, node: &Name) -> Option<&Avoid> {
         match self.get(&Key::Avoid(group.clone(), node.clone()))? {
             Value::Avoid(avoid) => Some(avoid),
@@ -292,7 +295,7 @@ impl Register {
         }
     }
 
-    /// Who drained a node.
+    /// Returns the drain request for a node, if it is drained.
     pub fn drained(&self, node: &Name) -> Option<&Order> {
         match self.get(&Key::Drained(node.clone()))? {
             Value::Order(order) => Some(order),
@@ -300,7 +303,7 @@ impl Register {
         }
     }
 
-    /// Who wants nothing to happen by itself.
+    /// Returns the request that enabled maintenance mode or a pause, if either is on.
     pub fn maintenance(&self) -> Option<&Order> {
         match self.get(&Key::Maintenance)? {
             Value::Order(order) | Value::Pause(Pause { order, .. }) => Some(order),
@@ -308,7 +311,7 @@ impl Register {
         }
     }
 
-    /// Whether services run on without the store, and since which revision that is so.
+    /// Returns the current pause and the revision at which it was written.
     pub fn pause(&self) -> Option<(u64, &Pause)> {
         match self.entries.get(&Key::Maintenance)? {
             (revision, Value::Pause(pause)) => Some((*revision, pause)),
@@ -316,24 +319,25 @@ impl Register {
         }
     }
 
-    /// Whether a person has made sure that a node is off, and it was not heard of since.
+    /// Returns whether an operator has confirmed that a node is powered off, and the node has shown no sign
+    /// of life since.
     pub fn is_off(&self, node: &Name) -> bool {
         let Some((at, Value::Off(off))) = self.entries.get(&Key::Off(node.clone())) else { return false };
         let same = |member: &Member| match &member.fenced {
-            // Whoever has ended its term since then has made it one greater.
+            // A takeover since the confirmation has increased the term by one.
             Some(_) => member.term == off.term || member.term.0 == off.term.0 + 1,
             None => member.term == off.term,
         };
         self.member(node).is_some_and(same) && *at > self.revision_of(&Key::Beat(node.clone()))
     }
 
-    /// After so long without a beat a node is dead.
+    /// Returns how long a node may send no heartbeat before it counts as dead.
     pub fn wait_for(&self, node: &Name) -> Option<Duration> {
         let member = self.member(node)?;
         Some(if self.is_off(node) { Duration::ZERO } else { member.timing.wait })
     }
 
-    /// Whether a person wants a group elsewhere.
+    /// Returns the pending request to move a group.
     pub fn wish(&self, group: &Name) -> Option<&Wish> {
         match self.get(&Key::Move(group.clone()))? {
             Value::Move(wish) => Some(wish),
@@ -341,7 +345,7 @@ impl Register {
         }
     }
 
-    /// Whether a better node is asked for a group, and what it says.
+    /// Returns a group's probe request, with its result if there is one.
     pub fn probe(&self, group: &Name) -> Option<&Probe> {
         match self.get(&Key::Probe(group.clone()))? {
             Value::Probe(probe) => Some(probe),
@@ -349,7 +353,7 @@ impl Register {
         }
     }
 
-    /// How far a group is.
+    /// Returns the published status of a group.
     pub fn state(&self, group: &Name) -> Option<&State> {
         match self.entries.get(&Key::State(group.clone())) {
             Some((_, Value::State(state))) => Some(state),

@@ -1,5 +1,8 @@
-//! Words of persons. Each is checked against what is known here, written into the register, and answered when the watch has shown
-//! it: who looks here then sees what comes of it, and not what was before. Whoever is concerned acts when their watch shows it.
+//! Operator requests.
+//!
+//! Each request is validated against the local copy of the cluster state and then written to the store. It is
+//! answered once the watch has delivered the write, so that a client that queries this node afterwards sees
+//! the result. The affected nodes act when their own watch delivers it.
 
 use super::machine::Cluster;
 use super::place::{Obstacle, Presence};
@@ -10,9 +13,10 @@ use crate::event::ReqId;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The longest pause: that far ahead a keeper holds a deadline.
+/// The longest pause, which is the longest lease that the keeper accepts.
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-/// A store takes 128 conditions and writes at once: so many keys go with one transaction when a node is removed.
+/// The number of keys that one transaction deletes when a node is removed. etcd allows at most 128 conditions
+/// and 128 writes.
 const KEYS_AT_ONCE: usize = 120;
 
 impl Cluster {
@@ -57,7 +61,7 @@ impl Cluster {
         }
     }
 
-    /// What is to be written; nothing if it is so already.
+    /// Validates a request and returns its transaction, which has no writes if there is nothing to change.
     fn transaction_for(&mut self, request: Request) -> Result<Transaction, String> {
         match request {
             Request::Move { group, to, order } => self.wish_for(group, to, order),
@@ -132,7 +136,8 @@ impl Cluster {
         Ok(transaction)
     }
 
-    /// Written for all nodes: the one that waits for it need not be the one that is told.
+    /// Builds the confirmation that a node is powered off. It goes into the store because the node that waits
+    /// for it may not be the one that received the request.
     fn confirm(&self, node: Name, order: Order) -> Result<Transaction, String> {
         self.must_be_a_node(&node)?;
         let presence = self.presence(&node);
@@ -142,14 +147,15 @@ impl Cluster {
         }
         let Some(member) = self.register.member(&node) else { return Ok(Transaction::default()) };
         let off = Off { order, term: member.term };
-        // If it beats meanwhile it is not off.
+        // The transaction fails if the node sends a heartbeat in the meantime.
         let keys = [Key::Epoch(node.clone()), Key::Beat(node.clone())];
         let conditions = keys.map(|key| Condition::At(key.clone(), self.register.revision_of(&key)));
         let writes = vec![Write::Put(Key::Off(node), Value::Off(off))];
         Ok(Transaction { conditions: conditions.into(), writes })
     }
 
-    /// A node that nobody can say anything of may have something at work that nobody could end during a pause.
+    /// Builds the transaction that begins a pause. It is refused if any owner is not known to be alive,
+    /// because that node's groups could be neither stopped nor taken over during the pause.
     fn pause_for(&self, lasts: Duration, order: Order) -> Result<Transaction, String> {
         if lasts.is_zero() || lasts > DAY {
             return Err("a pause must be longer than zero and at most one day".into());
@@ -171,7 +177,8 @@ impl Cluster {
         Ok(put(Key::Maintenance, Value::Pause(Pause { order, lasts })))
     }
 
-    /// Takes away all that is known of a node that is gone for good, with the groups that nobody else has a tree of.
+    /// Builds the transaction that deletes a retired node, together with the groups whose trees no other node
+    /// has.
     fn remove(&self, node: Name) -> Result<Transaction, String> {
         let known = |key: &Key| match key {
             Key::Epoch(of) | Key::Beat(of) | Key::Drained(of) | Key::Off(of) | Key::Avoid(_, of) => {
@@ -200,8 +207,8 @@ impl Cluster {
         Ok(Transaction { conditions: conditions.collect(), ..self.delete(keys) })
     }
 
-    /// All that is in the register of a node, and of groups whose trees no other node has; what it is known by comes last, so
-    /// that whoever was interrupted can ask once more.
+    /// Returns the keys of a node and of the groups whose trees no other node has. The node's own keys come
+    /// last, so that an interrupted removal can be repeated.
     fn goes_with(&self, node: &Name) -> Vec<Key> {
         let others = self.trees_without(node);
         let is_gone = |group: &Name| {
@@ -219,13 +226,13 @@ impl Cluster {
         keys
     }
 
-    /// The groups whose trees other nodes have.
+    /// Returns the groups whose trees nodes other than `node` have.
     fn trees_without(&self, node: &Name) -> BTreeSet<&Name> {
         let others = self.nodes().filter(|other| *other != node);
         others.filter_map(|other| self.register.member(other)).flat_map(|member| &member.groups).collect()
     }
 
-    /// Groups that have an owner, each with it.
+    /// Returns each group that has an owner, with that owner.
     fn owned(&self) -> impl Iterator<Item = (&Name, &Name)> {
         self.register.entries.iter().filter_map(|(key, (_, value))| match (key, value) {
             (Key::Owner(group), Value::Owner(Owner { node: Some(node), .. })) => Some((group, node)),
@@ -233,8 +240,8 @@ impl Cluster {
         })
     }
 
-    /// A store that is older than what was seen of it counts by a person's word alone, and not before whoever may still be at
-    /// work by what it said before has ended.
+    /// Handles an operator's confirmation of an outdated store. It is refused while another node may still
+    /// have a lease from before the store lost data.
     fn raise(&mut self, id: ReqId, effects: &mut Vec<Effect>) {
         let refused = match self.older {
             None => Some("etcd has not lost data: there is nothing to confirm".into()),
@@ -255,7 +262,8 @@ impl Cluster {
         self.pending.push(Pending { id: number, sent: self.now, seen: self.seen, under: 0, what });
     }
 
-    /// Answers what the watch has shown.
+    /// Replies to the requests whose writes the watch has delivered, or continues them if they need another
+    /// transaction.
     pub(super) fn answer_what_is_seen(&mut self, effects: &mut Vec<Effect>) {
         let known = self.register.revision;
         let seen: Vec<ReqId> =
@@ -289,7 +297,7 @@ impl Cluster {
         keys.cloned().collect()
     }
 
-    /// Takes away those of the keys that are there.
+    /// Returns a transaction that deletes those of the keys that exist.
     fn delete(&self, keys: Vec<Key>) -> Transaction {
         let there = keys.into_iter().filter(|key| self.register.entries.contains_key(key));
         Transaction { conditions: Vec::new(), writes: there.map(Write::Delete).collect() }

@@ -1,14 +1,16 @@
-//! How long this node's right to run lasts after a beat, and what others know of that: `hold` as a rule, longer in a pause.
+//! Extends this node's lease during a pause, and announces its lease time to the other nodes.
 //!
 //! ```text
-//! Usual ──a pause is seen; others know──► Long ──it is over, beats get through──► Short ──the keeper knows; others know──► Usual
+//! Normal ──pause announced──► Extended ──pause over, store reachable──► Shortened ──keeper acknowledged, announced──► Normal
 //! ```
 //!
-//! In a pause services run on without the store, and nobody may take them over. So others know of it *before* the right lasts
-//! longer, and until *after* it is short again. They know it from this node's epoch key, which says for how long they have to
-//! wait: it is written anew within the term. Whoever challenges this node by what stood there before is refused.
+//! During a pause, services keep running without the store, and no other node may take them over. The longer
+//! lease time is therefore announced *before* it is used, and withdrawn only *after* the lease is short
+//! again.
 //!
-//! A beat that is on its way meanwhile names the key as it was, and is refused, too. That ends no term.
+//! A node announces its timing by rewriting its epoch key within the term. A takeover that is based on the
+//! previous value then fails. A heartbeat that is in flight also refers to the previous revision and is
+//! refused, but that does not end the term.
 
 use super::machine::Cluster;
 use super::owners::Draft;
@@ -19,27 +21,28 @@ use super::{Condition, Effect, Key, Timing, Transaction, Value, Write};
 use crate::time::Time;
 use std::time::Duration;
 
-/// See the module.
+/// How long a confirmed heartbeat extends the lease. The module documentation shows the transitions.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Rhythm {
-    /// `hold`, and others know no other.
+    /// The lease lasts the configured `hold`.
     Usual,
-    /// So long, but not beyond the end of the pause.
+    /// The lease lasts this `hold`, but not beyond the end of the pause at `until`.
     Long { hold: Duration, until: Time },
-    /// `hold`, since the arming of this number; others still wait for longer.
+    /// The lease lasts the configured `hold` again, beginning with the `Arm` effect `number`. Other nodes
+    /// still wait for the longer time.
     Short { number: u64 },
 }
 
-/// A pause that was seen here.
+/// A pause that this node has seen, with its end on this node's clock.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Paused {
-    /// Of its key.
+    /// The revision of the maintenance key.
     pub revision: u64,
     pub until: Time,
 }
 
 impl Cluster {
-    /// Notes when a pause ends that has begun.
+    /// Updates `self.pause` from the cluster state, and computes the end of a new pause.
     pub(super) fn look_at_the_pause(&mut self) {
         let Some((revision, pause)) = self.register.pause() else {
             self.pause = None;
@@ -51,14 +54,14 @@ impl Cluster {
         }
     }
 
-    /// How long it lasts, and until when, if it is on.
+    /// Returns the length and the end of the current pause, if there is one.
     pub(super) fn paused(&self) -> Option<(Duration, Time)> {
         let known = self.pause.as_ref().filter(|known| known.until > self.now)?;
         let (revision, pause) = self.register.pause()?;
         (revision == known.revision).then_some((pause.lasts, known.until))
     }
 
-    /// A pause ends by itself, by whichever clock is the first.
+    /// Deletes an expired pause from the cluster state. The first node whose clock reaches the end does this.
     pub(super) fn end_pause(&self, draft: &mut Draft, wake: &mut Vec<Time>) {
         let Some(Paused { revision, until }) = self.pause.clone() else { return };
         if until > self.now {
@@ -69,8 +72,11 @@ impl Cluster {
         }
     }
 
-    /// Sees to it that the right lasts no longer than others know, and that they know what has changed. A node that leaves
-    /// says that it has no trees, so that nobody gives it any while the last of its own are being stopped.
+    /// Rewrites this node's epoch key if its content has changed, and keeps the lease within the announced
+    /// time.
+    ///
+    /// A node that is leaving announces that it has no trees, so that it is assigned no groups while it stops
+    /// its own.
     pub(super) fn keep_rhythm(&mut self, effects: &mut Vec<Effect>) {
         if !self.may_decide() {
             return;
@@ -78,7 +84,8 @@ impl Cluster {
         let leaves = self.leaving.is_some();
         let paused = self.paused().filter(|_| self.config.lasting);
         let (now, hold) = (self.now, self.config.timing.hold);
-        // Cut short before a beat gets through, it would be over at once, and nobody could go on: others wait until they know.
+        // Shortening the lease before a heartbeat gets through would make it expire at once. No node could
+        // take over either, because the others still wait for the longer time.
         let may_end = |s: &Standing| matches!(s.rhythm, Rhythm::Long { .. }) && s.is_heard(now, hold);
         if !leaves && paused.is_none() && self.standing().is_some_and(may_end) {
             self.shorten(effects);
@@ -130,7 +137,8 @@ impl Cluster {
         self.wake_at(now + hold);
     }
 
-    /// A pause that has followed another one lasts until its own end, and the right for as long as others know by now.
+    /// Extends the lease limit when one pause follows another: to the end of the new pause, and to the lease
+    /// time announced so far.
     fn last_until(&mut self, end: Time, effects: &mut Vec<Effect>) {
         let Some(known) = self.register.member(&self.config.me).map(|member| member.timing.hold) else {
             return;
@@ -151,7 +159,7 @@ impl Cluster {
         Key::Epoch(self.config.me.clone())
     }
 
-    /// The register says of this node what it has said itself, within its term.
+    /// Handles the watch delivering an epoch key that this node has rewritten within its term.
     pub(super) fn heard_of_itself(&mut self, revision: u64, timing: Timing, effects: &mut Vec<Effect>) {
         let (usual, in_effect) = (self.timing_to_publish().hold, self.config.timing.hold);
         let may_lengthen = self.wants_longer_hold() && timing == self.wanted;
@@ -166,17 +174,18 @@ impl Cluster {
                 effects.push(Effect::Lengthen { term: standing.term, hold: timing.hold });
                 Rhythm::Long { hold: timing.hold, until }
             }
-            // It was over before others knew of it.
+            // The pause ended before it was announced.
             (Rhythm::Usual, None) if longer => Rhythm::Short { number: 0 },
             (rhythm, _) if longer => rhythm.clone(),
-            // A pause is left through `shorten` only, even if the wanted `hold` is longer than the pause.
+            // A pause is left only through `shorten_lease`, even if the wanted `hold` is longer than the
+            // pause.
             (rhythm @ Rhythm::Long { .. }, _) if timing.hold > in_effect => rhythm.clone(),
             _ => Rhythm::Usual,
         };
         self.dirty = true;
     }
 
-    /// The pause is over: the right lasts no longer than after any other beat.
+    /// Cuts the lease back to the configured `hold` after the last confirmed heartbeat.
     pub(super) fn shorten(&mut self, effects: &mut Vec<Effect>) {
         let usual = self.config.timing.hold;
         let Some(standing) = self.standing_mut() else { return };
@@ -187,7 +196,8 @@ impl Cluster {
         effects.push(Effect::Lengthen { term, hold: usual });
     }
 
-    /// How long the right lasts after the sending of a beat that names this revision of the epoch key.
+    /// Returns the length of the lease for a heartbeat that was sent at `sent` under revision `under` of the
+    /// epoch key.
     pub(super) fn hold_after(&self, sent: Time, under: u64) -> Duration {
         let usual = self.config.timing.hold;
         match self.standing().map(|standing| (&standing.rhythm, standing.revision)) {
@@ -198,7 +208,8 @@ impl Cluster {
         }
     }
 
-    /// Whether a beat that names this revision may be refused because this node has written its epoch key itself.
+    /// Returns whether a heartbeat sent under revision `under` may have been refused only because this node
+    /// rewrote its own epoch key.
     pub(super) fn has_spoken(&self, under: u64) -> bool {
         let hold = self.config.timing.hold;
         self.standing().is_some_and(|standing| {

@@ -1,7 +1,8 @@
-//! Who else is alive: when a change of each node's beat was last seen, on this node's own clock.
+//! Tracks which other nodes are alive, by the time of their last heartbeat on this node's clock.
 //!
-//! A node that was not seen to change for the `wait` it has announced is *silent*: its own deadline has passed, and it may be
-//! challenged. One that was only read of, and has not been seen to beat since, is *in doubt*: nothing is given to it yet.
+//! A node that has sent no heartbeat for its announced `wait` is *silent*: its lease has expired, and its
+//! groups may be taken over. A node that is listed in the cluster state but has not been seen to send a
+//! heartbeat is *doubtful*, and is not assigned any group yet.
 
 use super::machine::Cluster;
 use super::place::Presence;
@@ -9,25 +10,25 @@ use super::{Effect, Fact, Name, Sight};
 use crate::time::Time;
 use std::time::Duration;
 
-/// A node whose beats have not come so often in a row is not heard of.
+/// The number of consecutive missed heartbeats after which a node counts as unresponsive.
 const QUIET: u32 = 10;
 
-/// What is remembered of another node.
+/// The heartbeat history of another node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Seen {
-    /// Last change.
+    /// When the node's heartbeat key or epoch key last changed.
     pub at: Time,
-    /// Since when its beats have come without a gap longer than half of its `hold`.
+    /// Since when the heartbeats have arrived without a gap longer than half of the node's `hold`.
     pub steady: Time,
-    /// It was seen to change, not only read of.
+    /// A heartbeat has actually been observed, not only read from the store.
     pub proved: bool,
-    /// It is silent, and that was told.
+    /// The node is silent, and this has been reported.
     pub silent: bool,
 }
 
 impl Cluster {
-    /// This node should have been awake so much earlier. What the others did meanwhile it has not seen yet: as much more
-    /// time is theirs.
+    /// Gives the other nodes more time if this node woke up `late`, because it has not yet seen the
+    /// heartbeats that they sent meanwhile.
     pub(super) fn slept(&mut self, late: Duration) {
         if late >= self.config.timing.beat {
             for seen in self.sights.values_mut().filter(|seen| !seen.silent) {
@@ -36,11 +37,12 @@ impl Cluster {
         }
     }
 
-    /// Its beat or its epoch has changed.
+    /// Records a change of a node's heartbeat key or, if `epoch` is true, of its epoch key.
     pub(super) fn beat_seen(&mut self, node: &Name, epoch: bool, live: bool, effects: &mut Vec<Effect>) {
         let now = self.now;
         let gap = self.register.member(node).map_or(Duration::ZERO, |member| member.timing.hold / 2);
-        // Read of before, and another since: it beats. Two keys of one reading prove nothing.
+        // A change between two reads proves that the node is alive. Two keys from the same read prove
+        // nothing.
         let known = self.sights.get(node).is_some_and(|seen| seen.at < now);
         let seen = self.sights.entry(node.clone()).or_insert(Seen {
             at: now,
@@ -61,14 +63,14 @@ impl Cluster {
         self.dirty |= !proved;
     }
 
-    /// Its term is over: what it says no longer counts.
+    /// Records that a node's term has ended, so its earlier heartbeats no longer count.
     pub(super) fn term_seen_to_end(&mut self, node: &Name) {
         if let Some(seen) = self.sights.get_mut(node) {
             seen.proved = false;
         }
     }
 
-    /// Tells who has fallen silent.
+    /// Marks and reports the nodes that have become silent.
     pub(super) fn look_around(&mut self, effects: &mut Vec<Effect>) {
         if !self.reading.is_known() {
             return;
@@ -99,13 +101,14 @@ impl Cluster {
         moments.min()
     }
 
-    /// Its beats do not come, though it may not be dead yet: in a pause others wait for long.
+    /// Returns whether a node has missed many heartbeats. It may not count as dead yet, because `wait` is
+    /// long during a pause.
     pub(super) fn is_quiet(&self, node: &Name) -> bool {
         let beat = self.register.member(node).map_or(Duration::ZERO, |member| member.timing.beat);
         self.sights.get(node).is_some_and(|seen| seen.at + beat * QUIET <= self.now)
     }
 
-    /// Whether something may be given to it.
+    /// Returns what is known about whether a node is alive, as placement needs it.
     pub(super) fn presence(&self, node: &Name) -> Presence {
         let Some(member) = self.register.member(node) else { return Presence::Absent };
         match (&member.fenced, self.sights.get(node)) {
@@ -121,7 +124,7 @@ impl Cluster {
         }
     }
 
-    /// For people.
+    /// Returns a node's heartbeat status for display.
     pub(super) fn sight_of(&self, node: &Name) -> Sight {
         let at = self.sights.get(node).map_or(self.now, |seen| seen.at);
         match self.presence(node) {

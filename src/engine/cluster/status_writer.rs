@@ -1,5 +1,5 @@
-//! What is written for others to read and decides nothing by itself: how far each group is, questions and answers of
-//! probes. In transactions of their own, so that no decision waits for them.
+//! Publishes the status of local groups, probe requests and probe results. These writes decide nothing by
+//! themselves, and use their own transactions so that no decision waits for them.
 
 use super::groups::Here;
 use super::machine::Cluster;
@@ -9,7 +9,7 @@ use super::transactions::What;
 use super::{Effect, Epoch, Key, Transaction, Value};
 
 impl Cluster {
-    /// Writes what has changed.
+    /// Publishes whatever has changed.
     pub(super) fn write_down(&mut self, effects: &mut Vec<Effect>) {
         if !self.may_decide() || !self.is_free(|cluster| &mut cluster.reporting) {
             return;
@@ -42,7 +42,7 @@ impl Cluster {
             draft.require(Key::Owner(group.clone()), state.epoch.0);
             draft.put(Key::State(group.clone()), Value::State(state));
         }
-        // A transaction writes each key once.
+        // A transaction may write each key only once.
         let Some(node) = self.parts[i].ask.take_if(|_| !answers) else { return };
         if let Here::Active { epoch, .. } = self.parts[i].here {
             let Epoch(revision) = epoch;

@@ -1,17 +1,20 @@
-//! This node's term: from its joining to the end of its right to run anything.
+//! This node's term, from joining the cluster until it loses its lease.
 //!
 //! ```text
-//! Outside ──join──► Joining ──done──► Member ──deadline, fenced, unguarded──► Ending ──all dead──► Outside
-//!    ▲                 │ refused, unknown      └── left in order ──► Ending ──► Left
+//! Outside ──join──► Joining ──done──► Member ──lease expired, declared dead, keeper lost──► Ending ──all killed──► Outside
+//!    ▲                 │ refused, unknown      └── left cleanly ──► Ending ──► Left
 //!    └─────────────────┘
 //! ```
 //!
-//! The deadline is counted from the *sending* of a beat, and moved only when the beat is known to be done. A beat is sent
-//! every [`super::Timing::beat`] whatever became of those before, as long as the keeper has answered the last arming within a
-//! third of `hold`; if it has not within two thirds, the term is ended from here. A missed deadline is final for its term.
+//! * The lease is counted from the time a heartbeat was *sent*, and is extended only when that heartbeat is
+//!   confirmed. An expired lease ends the term for good.
+//! * A heartbeat is sent every [`super::Timing::beat`], regardless of the results of earlier ones.
+//! * Heartbeats stop if the keeper has not acknowledged a deadline within a third of `hold`. After two
+//!   thirds, the daemon ends the term itself.
 //!
-//! A term that stands in this node's name and was never its own is another machine's, or its own before it was started anew. As
-//! long as it may be at work, this node does not join: of two machines with one name the one that beats keeps it.
+//! A valid term under this node's name that this node did not begin belongs to another machine, or to this
+//! machine before a restart. This node does not join while that term may be active, so the machine that is
+//! sending heartbeats keeps the name.
 
 use super::machine::Cluster;
 use super::place::pairs_apart;
@@ -22,60 +25,60 @@ use super::{Absence, Condition, Config, Effect, Fact, Key, Name, Saved, Term, Tr
 use crate::time::Time;
 use std::time::Duration;
 
-/// See the module.
+/// This node's membership state. The module documentation shows the transitions.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Life {
-    /// Nothing of ours runs; joins when the register is known, and not before that time.
+    /// No group runs here. The node joins once the cluster state is known, but not before `again`.
     Outside { again: Time },
-    /// Its new epoch key is on the way.
+    /// The transaction that writes the new epoch key is in flight.
     Joining { id: u64, sent: Time, term: Term },
-    /// It may run what it is given.
+    /// The node may run the groups assigned to it.
     Member(Standing),
-    /// Everything is being killed; joins anew after that, and not before that time.
+    /// All groups are being killed. The node then joins again, but not before `again`.
     Ending { term: Term, again: Time },
-    /// In order, for good.
+    /// The node has left cleanly and will not rejoin.
     Left,
 }
 
-/// A term that stands.
+/// The state of this node's current term.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Standing {
     pub term: Term,
-    /// Of the epoch key: as long as it is this one, the term stands.
+    /// The revision of this node's epoch key. The term ends if another node rewrites that key.
     pub revision: u64,
-    /// Since when the others are watched.
+    /// Since when this node has been watching the others.
     pub since: Time,
-    /// The right to run ends here.
+    /// When the lease expires.
     pub deadline: Time,
-    /// What was given up to this revision is not accepted any more.
+    /// Assignments up to this revision are no longer accepted.
     pub seen: u64,
-    /// The last epoch accepted in it.
+    /// The latest group epoch accepted in this term.
     pub accepted: u64,
-    /// Sending of the last beat that is known to be done.
+    /// When the last confirmed heartbeat was sent.
     pub confirmed: Time,
     pub next_beat: Time,
-    /// The last beat's number.
+    /// The counter value of the last heartbeat.
     pub beat: u64,
-    /// The last arming's number.
+    /// The sequence number of the last `Arm` effect.
     pub number: u64,
-    /// The keeper has answered one.
+    /// The keeper has acknowledged at least one deadline.
     pub armed: bool,
-    /// The last arming that it has answered.
+    /// The sequence number of the last `Arm` effect that the keeper has acknowledged.
     pub answered: u64,
-    /// Since when it owes an answer.
+    /// Since when an acknowledgement from the keeper has been outstanding.
     pub unanswered: Option<Time>,
-    /// How long the right lasts after a beat.
+    /// How long a confirmed heartbeat extends the lease.
     pub rhythm: Rhythm,
     /// The epoch key has the wanted, longer `hold`, and no write that could replace it is in flight.
     pub may_lengthen: bool,
-    /// Since when a new word of this node about itself is on its way.
+    /// Since when a rewrite of this node's epoch key has been in flight.
     pub saying: Option<Time>,
-    /// When this daemon went on with the term, if that is no longer ago than `hold`: the one before it may have written the epoch
-    /// key since it was last saved, and its word may still be on its way.
+    /// When this daemon resumed the term, if that was less than `hold` ago. The previous daemon may have
+    /// rewritten the epoch key after its last save, and that write may still be in flight.
     pub resumed: Option<Time>,
-    /// Milliseconds by which the wall clock was set forward before the end.
+    /// Milliseconds by which the wall clock was set forward. Used to explain why the lease expired.
     pub ahead: u64,
-    /// The register does not answer, and that was told.
+    /// The store does not respond, and this has been reported.
     pub away: bool,
 }
 
@@ -104,12 +107,12 @@ impl Standing {
         }
     }
 
-    /// The keeper owes no answer for longer than a third of `hold`.
+    /// Returns whether no acknowledgement from the keeper has been outstanding for a third of `hold` or more.
     fn is_guarded(&self, now: Time, hold: Duration) -> bool {
         self.unanswered.is_none_or(|since| now < since + hold / 3)
     }
 
-    /// The register has confirmed a beat of the last half of `hold`.
+    /// Returns whether the store has confirmed a heartbeat that was sent within the last half of `hold`.
     pub fn is_heard(&self, now: Time, hold: Duration) -> bool {
         now < self.confirmed + hold / 2
     }
@@ -140,7 +143,7 @@ impl Cluster {
         let hold = self.config.timing.hold;
         let sent = Time(saved.deadline.0.saturating_sub(hold.as_millis() as u64)).min(self.now);
         let standing = Standing::new(saved.term, saved.revision, saved.seen, self.now, sent, &self.config);
-        // Farther ahead than any beat reaches: the daemon before this one has seen a pause.
+        // A deadline more than `hold` ahead means that the previous daemon was in a pause.
         let until = saved.deadline;
         let rhythm = if until > self.now + hold { Rhythm::Long { hold, until } } else { Rhythm::Usual };
         self.life = Life::Member(Standing {
@@ -153,7 +156,8 @@ impl Cluster {
         });
     }
 
-    /// What the clock alone decides.
+    /// Handles the timeouts of the term: the end of a pause, lease expiry, an unresponsive keeper or store,
+    /// and a slow join.
     pub(super) fn look_at_the_clock(&mut self, effects: &mut Vec<Effect>) {
         let (now, timing) = (self.now, self.config.timing);
         if let Life::Member(Standing { rhythm: Rhythm::Long { until, .. }, deadline, .. }) = &self.life
@@ -232,7 +236,7 @@ impl Cluster {
         self.life = Life::Joining { id, sent: self.now, term };
     }
 
-    /// What this node says of itself.
+    /// Returns the membership record that this node publishes.
     pub(super) fn member(&self, term: Term, fenced: Option<Name>) -> Member {
         let groups = self.config.groups.iter().filter(|g| g.nodes.contains(&self.config.me));
         Member {
@@ -253,7 +257,7 @@ impl Cluster {
         }
         let standing = Standing::new(term, revision, revision, self.now, sent, &self.config);
         if standing.deadline <= self.now {
-            // Nothing has begun yet that would have to end.
+            // The lease has already expired, but nothing has started yet that would have to be killed.
             return self.join_again(effects);
         }
         self.life = Life::Member(standing);
@@ -271,7 +275,7 @@ impl Cluster {
         }
     }
 
-    /// Until when somebody else may be at work in this node's name.
+    /// Returns until when another machine may still have a lease under this node's name.
     pub(super) fn taken_until(&self) -> Option<Time> {
         let me = &self.config.me;
         self.register.member(me).filter(|member| member.fenced.is_none() && member.term > self.mine)?;
@@ -279,7 +283,7 @@ impl Cluster {
         (until > self.now).then_some(until)
     }
 
-    /// Why this node may run nothing.
+    /// Returns why this node has no lease, or `None` if it has one.
     pub(super) fn absence(&self) -> Option<Absence> {
         Some(match self.life {
             Life::Member(_) => return None,
@@ -293,13 +297,14 @@ impl Cluster {
         })
     }
 
-    /// Whatever became of it, what stands in the register now is asked for first.
+    /// Schedules another attempt to join. The cluster state is read first, because the previous attempt may
+    /// have been committed.
     fn join_again(&mut self, effects: &mut Vec<Effect>) {
         self.life = Life::Outside { again: self.now + self.config.timing.beat };
         self.ask(effects);
     }
 
-    // ------------------------------------------------------------------ beats
+    // ------------------------------------------------------------------ heartbeats
 
     pub(super) fn beat_if_due(&mut self, effects: &mut Vec<Effect>) {
         let (now, timing) = (self.now, self.config.timing);
@@ -320,7 +325,8 @@ impl Cluster {
         self.pending.push(Pending { id, sent: now, seen: self.seen, under: revision, what: What::Beat });
     }
 
-    /// A beat sent then, which names that revision of the epoch key, is done.
+    /// Extends the lease for a confirmed heartbeat, which was sent at `sent` under revision `under` of the
+    /// epoch key.
     pub(super) fn confirmed(&mut self, sent: Time, under: u64, effects: &mut Vec<Effect>) {
         self.adopt_timing(sent, under, effects);
         let hold = self.hold_after(sent, under);
@@ -352,7 +358,7 @@ impl Cluster {
         if number == 0 || number > standing.number {
             return;
         }
-        // It has answered just now; what it still owes it owes from now on.
+        // The keeper has just responded, so the timeout for any remaining acknowledgements starts now.
         standing.unanswered = (number < standing.number).then_some(now);
         standing.answered = standing.answered.max(number);
         let short = matches!(standing.rhythm, Rhythm::Short { .. });
@@ -360,9 +366,9 @@ impl Cluster {
         self.dirty |= first || short;
     }
 
-    // ------------------------------------------------------------------ the end
+    // ------------------------------------------------------------------ ending the term
 
-    /// Kills everything of the term that stands.
+    /// Ends the current term and kills its groups.
     pub(super) fn end_term(&mut self, why: String, effects: &mut Vec<Effect>) {
         let Some(term) = self.standing().map(|standing| standing.term) else { return };
         effects.push(Effect::End { term });
@@ -371,21 +377,23 @@ impl Cluster {
         self.life = Life::Ending { term, again: self.now };
     }
 
-    /// Without its keeper a node can run nothing. It stays away for long enough to be taken for dead, else it would keep
-    /// groups to itself by joining again and again.
+    /// Ends the term because the keeper does not respond. The node stays away long enough to be declared
+    /// dead; otherwise it would keep its groups by rejoining again and again.
     pub(super) fn end_unguarded(&mut self, effects: &mut Vec<Effect>) {
         self.end_term("the keeper does not respond".into(), effects);
         self.rest();
     }
 
-    /// The keeper has brought the deadline nearer; what it tells next is what came of it.
+    /// Records that the wall clock was set forward. The keeper has moved the deadline closer, and reports
+    /// separately if the lease has expired.
     pub(super) fn clock_set(&mut self, ahead: u64) {
         if let Some(standing) = self.standing_mut() {
             standing.ahead = ahead;
         }
     }
 
-    /// The register was emptied or restored: whoever still runs by what it said before has noticed by then.
+    /// Delays the next join by twice `wait`, so that the other nodes have noticed the end of this term, or a
+    /// reset of the store, by then.
     pub(super) fn rest(&mut self) {
         let later = self.now + self.config.timing.wait * 2;
         if let Life::Ending { again, .. } | Life::Outside { again } = &mut self.life {
@@ -393,7 +401,7 @@ impl Cluster {
         }
     }
 
-    /// All of a term was killed.
+    /// Handles the report that all groups of a term have been killed.
     pub(super) fn fired(&mut self, term: Term, effects: &mut Vec<Effect>) {
         let again = match &self.life {
             Life::Ending { term: own, again } if *own == term => *again,
@@ -424,7 +432,8 @@ impl Cluster {
         effects.push(Effect::Fact(Fact::TermOver { term, groups, why }));
     }
 
-    /// Whether the register still says what it said when the term began.
+    /// Checks this node's epoch key, and ends the term if anything other than this node's own announcement
+    /// has changed it.
     pub(super) fn look_at_the_epoch(&mut self, effects: &mut Vec<Effect>) {
         let Some(standing) = self.standing() else { return };
         let key = Key::Epoch(self.config.me.clone());
@@ -450,7 +459,7 @@ impl Cluster {
         }
     }
 
-    /// Leaves once nothing stands in this node's name.
+    /// If this node is leaving and has handed over all its groups, ends its term in the cluster state.
     pub(super) fn leave_cluster(&mut self, effects: &mut Vec<Effect>) {
         if self.leaving.is_none() {
             return;
@@ -478,7 +487,7 @@ impl Cluster {
         self.wake_at(self.now + hold);
     }
 
-    /// Out, nothing runs, and it does not join again.
+    /// Completes leaving the cluster and replies to the `Leave` requests. The node does not rejoin.
     pub(super) fn left(&mut self, effects: &mut Vec<Effect>) {
         self.life = Life::Left;
         for id in self.leaving.take().unwrap_or_default() {

@@ -1,34 +1,37 @@
-//! How long is waited for what.
+//! Timing profiles: the heartbeat interval, the lease time and the takeover delay.
 
 use std::time::Duration;
 
-/// The rhythm of a node. All trees of a node with `[failover]` have the same; nodes tell each other theirs, so that
-/// nodes of different rhythm are safe together.
+/// The timing profile of a node, shared by all of its failover groups. Each node publishes its profile, so
+/// nodes with different profiles are safe together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Timing {
-    /// A beat is sent this often, whatever became of the one before.
+    /// The interval between heartbeats, regardless of whether the previous one was confirmed.
     pub beat: Duration,
-    /// The right to run lasts so long after the sending of a beat that was confirmed.
+    /// The lease time, counted from when a confirmed heartbeat was sent.
     pub hold: Duration,
-    /// A node whose beat has not changed for so long, on the watcher's clock, is dead to the watcher.
+    /// How long other nodes wait without a heartbeat, on their own clocks, before they consider this node
+    /// dead.
     pub wait: Duration,
 }
 
-/// The time a kill may take, counted between `hold` and `wait`: what 99 of 100 take on a host with thirty busy processes to
-/// a processor where the keeper may have no real-time priority (`benches/failover/lateness`; with it, below 1 ms).
+/// The time allowed for killing a node's groups, which must fit between `hold` and `wait`.
+///
+/// This is the 99th percentile on a host with thirty busy processes per CPU when the keeper has no real-time
+/// priority (`benches/failover/lateness`). With real-time priority it is below 1 ms.
 pub const KILL: Duration = Duration::from_millis(120);
-/// Two clocks run apart by one part in so many, at most.
+/// Clock rates are assumed to differ by at most one part in this many (5 %).
 pub const DRIFT: u32 = 20;
 
 impl Timing {
-    /// For an etcd with a heartbeat of 50 ms and an election time of 500 ms.
+    /// The profile for an etcd with a heartbeat interval of 50 ms and an election timeout of 500 ms.
     pub const FAST: Timing = Timing::millis(200, 1200, 1500);
-    /// For an etcd as it comes (100 ms, 1000 ms).
+    /// The profile for an etcd with its default settings (100 ms and 1000 ms).
     pub const NORMAL: Timing = Timing::millis(500, 2500, 3000);
-    /// For slow disks and busy hosts.
+    /// The profile for slow disks and busy hosts.
     pub const CALM: Timing = Timing::millis(2000, 20_000, 25_000);
 
-    /// These times in milliseconds.
+    /// Creates a profile from times in milliseconds.
     pub const fn millis(beat: u64, hold: u64, wait: u64) -> Timing {
         Timing {
             beat: Duration::from_millis(beat),
@@ -37,14 +40,15 @@ impl Timing {
         }
     }
 
-    /// The same for a pause: the right to run lasts for `lasts` after a beat, and others wait for as much longer.
+    /// Returns the profile for a pause of length `lasts`. The lease covers the whole pause, and `wait` grows
+    /// accordingly.
     pub fn lasting(self, lasts: Duration) -> Timing {
         let hold = self.hold.max(lasts);
         Timing { hold, wait: hold + hold / 10 + (self.wait - self.hold), ..self }
     }
 
-    /// Whether at most one node can be at work with it: `hold + KILL < wait` even if clocks drift apart, and at least three
-    /// beats to a `hold`. Else which of the two does not hold, in words.
+    /// Checks that this profile prevents split brain: `hold + KILL < wait` must be true even with clock
+    /// drift, and `hold` must span at least three heartbeats. The error names the rule that is violated.
     pub fn check(&self) -> Result<(), &'static str> {
         if self.beat.is_zero() || self.beat * 3 > self.hold {
             return Err("hold must be at least three times beat");

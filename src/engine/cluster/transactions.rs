@@ -1,52 +1,56 @@
-//! One decision under way at a time, and what became of transactions.
+//! Tracks transactions in flight and handles their results. Only one decision is in flight at a time.
 //!
-//! A decision is made from the register as it is known, and its transaction holds only if that is still so: whoever
-//! decides twice, or too late, is refused. So an answer that never comes, or is not known, costs time and nothing else:
-//! the next decision is made from what the watch has shown by then, and of two under way one alone can be done.
+//! A decision is based on the local copy of the cluster state, and its transaction succeeds only if that
+//! state is still current. A duplicate or late decision is therefore refused. A lost or unknown result only
+//! costs time: the next decision uses whatever the watch has delivered by then, and of two conflicting
+//! transactions only one can succeed.
 
 use super::machine::Cluster;
 use super::{Answer, Effect, Transaction};
 use crate::event::ReqId;
 use crate::time::Time;
 
-/// Whether there may be a next decision.
+/// The state of a slot that allows one transaction in flight at a time.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum InFlight {
-    /// None is under way: the next one may be sent.
+    /// The next transaction may be sent.
     Free,
-    /// Its transaction is on the way.
+    /// A transaction has been sent and has no result yet.
     Waiting { id: u64, since: Time },
-    /// It is done; when the watch has shown it.
+    /// The transaction was committed. The slot is free once the watch has reached `revision`.
     Settling { revision: u64, since: Time },
-    /// It was refused or nobody knows; when the watch has gone beyond that revision, or at that time.
+    /// The transaction was refused, or its result is unknown. The slot is free once the watch has passed
+    /// `revision`, or at `until`.
     Resting { revision: u64, until: Time },
 }
 
 impl InFlight {
+    /// Returns whether an update from the watch may free the slot.
     pub fn waits_for_news(&self) -> bool {
         matches!(self, InFlight::Settling { .. } | InFlight::Resting { .. })
     }
 }
 
-/// A transaction on the way.
+/// A transaction that has no result yet.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Pending {
     pub id: u64,
     pub sent: Time,
-    /// The greatest revision known of when it was sent: what is done is done after it.
+    /// The highest known revision when the transaction was sent. A commit at a lower revision means that the
+    /// store has lost data.
     pub seen: u64,
-    /// Of a beat: the revision of the epoch key that it names.
+    /// For a heartbeat, the revision of the epoch key that it requires.
     pub under: u64,
     pub what: What,
 }
 
-/// What it is for.
+/// The purpose of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum What {
     Beat,
     Join,
     Leave,
-    /// What this node says of itself has changed.
+    /// Rewrites this node's epoch key within its term.
     Say,
     Decision,
     Note,
@@ -54,8 +58,8 @@ pub(super) enum What {
 }
 
 impl Cluster {
-    /// Whether the last transaction of this `slot` is over (decisions have one, notes another); if not, sees to it that this
-    /// is looked at again.
+    /// Returns whether `slot` allows a new transaction, and otherwise schedules another check. Decisions use
+    /// one slot and status updates another.
     pub(super) fn is_free(&mut self, slot: fn(&mut Cluster) -> &mut InFlight) -> bool {
         let (now, patience, known) = (self.now, self.config.timing.hold, self.register.revision);
         let again = match *slot(self) {
@@ -108,15 +112,16 @@ impl Cluster {
             (What::Beat, Answer::Unknown) => {}
             (What::Join, Answer::Done(revision)) => self.joined(id, revision, effects),
             (What::Join, _) => self.not_joined(id, effects),
-            // Nobody but this node writes its epoch key while its term stands: the next beat tells what happened.
+            // Only this node writes its epoch key during its term, so the next heartbeat reveals what
+            // happened.
             (What::Say, Answer::Refused) => {
                 if let Some(standing) = self.standing_mut() {
                     standing.saying = None;
                 }
             }
-            // The watch shows it.
+            // The watch delivers the new value.
             (What::Say, _) => {}
-            // The watch shows it; else it is tried again.
+            // Either the watch delivers the new value, or the transaction is retried.
             (What::Leave, _) => {
                 self.wake_at(self.now + self.config.timing.beat);
                 if !matches!(answer, Answer::Done(_)) {
