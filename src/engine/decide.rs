@@ -1,8 +1,14 @@
-//! Decisions: what follows from an end by itself.
+//! Decides what follows when a child exits unrequested or fails its health check.
 //!
-//! One pipeline for every restart: *decide* (matrix, count, give up?) → *stop the group* → *wait for the delay* →
-//! *start the group*. A restart counts when the end, or the message to try again, is looked at, and never again when
-//! its delay is over. The end of a supervisor is looked at by its parent like any other: escalation is no channel of
+//! Every restart takes the same steps:
+//!
+//! 1. Decide: check the restart type, count the restart, and give up if the limit is exceeded.
+//! 2. Stop the restart group.
+//! 3. Wait for the backoff.
+//! 4. Start the restart group.
+//!
+//! A restart is counted when the exit or the retry message is handled, and not again when its backoff ends. A
+//! parent handles the exit of a supervisor like that of any other child, so escalation needs no mechanism of
 //! its own.
 
 use crate::child::{ChildIx, ChildStatus, Stop, Traits, Want};
@@ -18,7 +24,7 @@ use crate::{Engine, Reason, Reply};
 use std::time::Duration;
 
 impl Engine {
-    /// The turn of a child's end has come.
+    /// Handles the message that a child exited without being asked to.
     pub(crate) fn ended_by_itself(&mut self, n: NodeIx, c: ChildIx) {
         let ChildStatus::Ended { reason, early } = self.child[c].st else { return };
         let exit = self.child[c].past.exit.unwrap_or(Exit::Unknown);
@@ -52,7 +58,8 @@ impl Engine {
         }
     }
 
-    /// Recorded; nothing is counted, nothing follows. A release starts it if it would have been restarted.
+    /// Handles the exit of a held child, which is neither counted nor restarted. A later release starts it if
+    /// `would_restart` is set.
     fn ended_while_held(&mut self, c: ChildIx, would_restart: bool) {
         self.answer(c, |_| true, Reply::Error(ErrorKind::Held));
         if self.is_dropped_when_down(c) && !would_restart {
@@ -89,7 +96,7 @@ impl Engine {
             }
     }
 
-    /// A health check failed: decided as an abnormal end now, but the child still has to be stopped.
+    /// Handles a failed health check like an abnormal exit, except that the child still has to be stopped.
     pub(crate) fn sick(&mut self, n: NodeIx, c: ChildIx) {
         if self.is_held(c) || n == FOREST_NODE {
             return;
@@ -105,7 +112,7 @@ impl Engine {
         }
     }
 
-    /// A restart failed and the message to try again has come up.
+    /// Handles the retry message that follows a failed restart.
     pub(crate) fn retry(&mut self, n: NodeIx, c: ChildIx) {
         if self.is_held(c) {
             self.set(c, ChildStatus::Down);
@@ -114,7 +121,7 @@ impl Engine {
         }
     }
 
-    /// A back-off is over, or a parked child's time: not counted again.
+    /// Starts a child whose backoff or parking time has elapsed. The restart is not counted again.
     pub(crate) fn go(&mut self, n: NodeIx, c: ChildIx) {
         match self.child[c].st {
             ChildStatus::Pending { until: Some(_) } if self.is_held(c) => self.set(c, ChildStatus::Down),
@@ -124,6 +131,7 @@ impl Engine {
         }
     }
 
+    /// Counts a restart of `c`, and either restarts its group or handles the exceeded limit.
     fn count_restart(&mut self, n: NodeIx, c: ChildIx) {
         let plain = self.child[c].traits.plain;
         let own = if plain { None } else { self.child[c].worker().and_then(|w| w.limit.clone()) };
@@ -180,7 +188,8 @@ impl Engine {
         }
     }
 
-    /// OTP: the restart that was one too many is not carried out; what remains stops, and the supervisor ends.
+    /// Gives up as OTP does: the restart that exceeded the limit is skipped, the remaining children stop, and
+    /// the supervisor exits.
     fn give_up(&mut self, n: NodeIx, c: ChildIx) {
         if !self.child[c].st.is_live() || matches!(self.child[c].st, ChildStatus::Ended { .. }) {
             self.set(c, ChildStatus::Down);
@@ -203,7 +212,7 @@ impl Engine {
         delay
     }
 
-    /// A person wants it, or its time has come: the back-off of it and of everything below begins anew.
+    /// Resets the backoff of a child and of everything below it.
     pub(crate) fn forget_backoff(&mut self, c: ChildIx) {
         self.child[c].past.tries = 0;
         self.touch(c);
@@ -223,7 +232,8 @@ impl Engine {
         }
     }
 
-    /// The group stops at once; it starts when it is down and the delay is over, which runs from the end of the process.
+    /// Stops the restart group at once, and starts it when it is down and `delay` has passed. The delay
+    /// counts from the exit of the process.
     fn restart_after(&mut self, n: NodeIx, c: ChildIx, group: &[ChildIx], delay: Duration) {
         let until = self.child[c].at + delay;
         let lives = matches!(self.child[c].st, ChildStatus::Up { .. });
@@ -247,12 +257,14 @@ impl Engine {
         self.carry_out(n, c, group, false);
     }
 
-    /// The restart of the group of `c`, decided and counted before, or not to be counted.
+    /// Restarts the group of `c`, or `only` that child, without counting the restart.
     pub(crate) fn restart_group(&mut self, n: NodeIx, c: ChildIx, only: bool) {
         let group = if only { vec![c] } else { self.group(n, c) };
         self.carry_out(n, c, &group, true);
     }
 
+    /// Stops the running members of `group`. If `now` is false, the group starts only after the backoff of
+    /// `c`.
     fn carry_out(&mut self, n: NodeIx, c: ChildIx, group: &[ChildIx], now: bool) {
         self.child[c].incident = self.cause;
         if let ChildStatus::Ended { .. } = self.child[c].st {
@@ -260,7 +272,7 @@ impl Engine {
         }
         for &x in group {
             let child = &mut self.child[x];
-            // One that is delayed counts when that is over.
+            // A delayed restart is added to the child's statistics when the delay ends.
             child.past.restarts += u32::from(if x == c { now } else { child.st.is_live() });
             self.touch(x);
         }
@@ -287,7 +299,8 @@ impl Engine {
         }
     }
 
-    /// Down until a person or a time. It sticks to the path, whatever happens above.
+    /// Parks a child until an operator starts it or `until` is reached. The parking is stored with the path,
+    /// so it survives restarts of the supervisors above.
     pub(crate) fn park(&mut self, c: ChildIx, until: Option<Time>) {
         let n = self.child[c].node;
         self.answer(c, |_| true, Reply::Error(ErrorKind::StartFailed));
@@ -296,7 +309,7 @@ impl Engine {
             return;
         }
         if matches!(self.child[c].st, ChildStatus::Up { .. }) {
-            // Sick, and not to be restarted: it stops first.
+            // An unhealthy child is still running and has to be stopped first.
             self.places.stick(self.child[c].path, |s| s.parked = Some(until));
             self.child[c].want = Want::Down;
             self.bring_down(c);
@@ -316,7 +329,8 @@ impl Engine {
             self.wake(n);
             return;
         }
-        // What is essential is not away for a while: whoever runs the tree is to hear of it.
+        // Parking an essential worker ends the tree even if a retry is planned, so that whatever runs the
+        // tree notices the failure.
         let is_over = until.is_none() || self.child[c].worker().is_some();
         if is_over && self.over(c) {
             return;
@@ -328,7 +342,7 @@ impl Engine {
         self.wake(n);
     }
 
-    /// Its time is over or a person wants it: started, uncounted, its account empty.
+    /// Starts a parked child without counting a restart, and clears its restart window and backoff.
     pub(crate) fn unpark(&mut self, c: ChildIx) {
         let path = self.child[c].path;
         self.places.stick(path, |s| s.parked = None);
@@ -341,7 +355,7 @@ impl Engine {
         self.bring_up(c);
         let n = self.child[c].node;
         if !self.nodes[n].by_dependencies() {
-            // Whoever stood behind it has waited for it.
+            // The siblings later in the list may have been waiting for this child.
             let waiting = self.waiting_for_nobody(n, true);
             self.released_listed(n, waiting);
         }
@@ -358,7 +372,7 @@ impl Engine {
         }
     }
 
-    /// Stops a child and leaves it where its `want` says.
+    /// Stops a child. Its `want` field decides whether it starts again.
     pub(crate) fn bring_down(&mut self, c: ChildIx) {
         let n = self.child[c].node;
         if self.nodes[n].is_ending() {
@@ -371,8 +385,8 @@ impl Engine {
         }
     }
 
-    /// A hold was released: starts, in order, what ended meanwhile and would have been restarted, and tries what was
-    /// parked if its time has come.
+    /// Handles the release of a hold. Starts, in order, the children that exited during the hold and would
+    /// have been restarted, and the parked children whose retry time has passed.
     pub(crate) fn released(&mut self, n: NodeIx) {
         let down: Vec<ChildIx> = self
             .children(n)
@@ -418,7 +432,8 @@ impl Engine {
         }
     }
 
-    /// A restart by a person: the group of a crash, uncounted.
+    /// Restarts a child at an operator's request, with the same restart group as a crash but without counting
+    /// the restart.
     pub(crate) fn restart_by_hand(&mut self, n: NodeIx, c: ChildIx, only: bool) {
         let strategy = self.nodes[n].sup.strategy;
         let group = if only { vec![c] } else { self.group(n, c) };

@@ -1,13 +1,18 @@
-//! Order by dependencies: no operation object, an always open mailbox; per child a state and a mark, and two
-//! predicates that are looked at after every change, for the child and its neighbours.
+//! Dependency order (`order = "dependencies"`): children start and stop in parallel, as far as `after`
+//! allows.
 //!
-//! * A marked child shall stop. It may stop when no dependent is still running *and marked*; dependents that are down
-//!   do not hide those behind them.
-//! * A waiting child may start when everything it is `after` is ready or done and not marked, **and** no transitive
-//!   dependent (under `one_for_all`: nobody) is marked and still running: nothing starts over a running dependent.
+//! There is no operation object, and the mailbox is always open. Each child has a state and a stop mark.
+//! After every change, two rules are evaluated for the child and its neighbours:
 //!
-//! A crash marks the running members of its group and makes the others wait; several groups unite by themselves. A
-//! marked child that ends by itself is consumed. What a person stops is stopped alone: its dependents go on.
+//! * A marked child may stop when none of its dependents is both running and marked. The check looks through
+//!   dependents that are down to the ones that depend on them.
+//! * A waiting child may start when all of its dependencies are ready or done and unmarked, **and** no
+//!   transitive dependent (under `one_for_all`, no sibling) is marked and still running. A child thus never
+//!   starts while a dependent still has to stop.
+//!
+//! A crash marks the running members of its restart group and makes the others wait, so overlapping groups
+//! merge automatically. If a marked child exits by itself, that counts as its stop. An operator's stop
+//! affects only the named child, and its dependents keep running.
 
 use crate::Engine;
 use crate::child::{ChildIx, ChildStatus, Edges, Want};
@@ -17,7 +22,8 @@ use crate::spec::Strategy;
 use std::collections::HashSet;
 
 impl Engine {
-    /// Looks at every child that changed, and at those it matters to, until nothing changes any more.
+    /// Applies the start and stop rules to every changed child and its neighbours, until nothing changes any
+    /// more.
     pub(crate) fn look_around(&mut self, n: NodeIx) -> Step {
         let mut batch = Vec::new();
         loop {
@@ -97,8 +103,8 @@ impl Engine {
         self.nearest(c, |e| &e.dependents).iter().all(|&d| !self.child[d].mark)
     }
 
-    /// The live ones next to `c` in that direction, the last in the list first; those that are down do not hide the ones
-    /// behind them.
+    /// Returns the nearest live children along the edges that `which` selects, in reverse list order. The
+    /// search continues through children that are down.
     fn nearest(&self, c: ChildIx, which: impl Fn(&Edges) -> &Vec<ChildIx>) -> Vec<ChildIx> {
         let mut found = Vec::new();
         let mut seen = HashSet::new();
@@ -141,6 +147,8 @@ impl Engine {
         false
     }
 
+    /// Returns whether `c` must wait for a sibling that is marked to stop or, under `one_for_all`, is in
+    /// backoff.
     fn is_barred(&self, n: NodeIx, c: ChildIx) -> bool {
         let node = &self.nodes[n];
         if node.sup.strategy == Strategy::OneForAll {
@@ -155,7 +163,7 @@ impl Engine {
         self.child[c].edges.as_deref().map_or(&[], |e| which(e).as_slice())
     }
 
-    /// Transitive dependents of `c`, without it, in no particular order.
+    /// Returns the transitive dependents of `c`, excluding `c`, in no particular order.
     fn dependents(&self, c: ChildIx) -> Vec<ChildIx> {
         let mut found = Vec::new();
         let mut seen = HashSet::from([c]);
@@ -171,7 +179,7 @@ impl Engine {
         found
     }
 
-    /// What a crash of `c` takes along, `c` among them, in list order.
+    /// Returns the restart group of `c`, including `c`, in list order.
     pub(crate) fn group_by_dependencies(&self, n: NodeIx, c: ChildIx) -> Vec<ChildIx> {
         match self.nodes[n].sup.strategy {
             Strategy::OneForAll => self.list_children(n),
@@ -184,7 +192,8 @@ impl Engine {
         }
     }
 
-    /// Running members are marked; the others wait, but for `c` while its delay lasts.
+    /// Marks the running members of a restart group to stop, and queues the others for starting. `c` itself
+    /// is not queued while its backoff lasts.
     pub(crate) fn restart_group_by_dependencies(
         &mut self,
         n: NodeIx,
@@ -232,7 +241,7 @@ impl Engine {
         }
     }
 
-    /// Stops one child, whoever depends on it.
+    /// Stops one child without stopping its dependents.
     pub(crate) fn bring_down_by_dependencies(&mut self, c: ChildIx) {
         match self.child[c].st {
             ChildStatus::Up { .. } | ChildStatus::Starting => {
@@ -244,7 +253,7 @@ impl Engine {
         }
     }
 
-    /// The supervisor ends: everything that runs is marked.
+    /// Marks every running child to stop, because the supervisor is stopping.
     pub(crate) fn mark_all(&mut self, n: NodeIx) {
         self.nodes[n].barred.clear();
         for c in self.list_children(n).into_iter().rev() {
@@ -255,7 +264,7 @@ impl Engine {
         }
     }
 
-    /// By a person, with everything that is `after` it, in reverse order.
+    /// Stops a child and its transitive dependents at an operator's request, dependents first.
     pub(crate) fn stop_with_dependents(&mut self, n: NodeIx, c: ChildIx) {
         for x in self.dependents(c) {
             let path = self.child[x].path;
@@ -278,7 +287,8 @@ impl Engine {
         }
     }
 
-    /// A child was added: it has edges to siblings, and siblings that knew its id before have edges to it.
+    /// Adds the edges of a new child: to its dependencies, and from the siblings that already name it in
+    /// `after`.
     pub(crate) fn link_edges(&mut self, c: ChildIx) {
         let n = self.child[c].node;
         if !self.nodes[n].by_dependencies() {
@@ -320,7 +330,7 @@ impl Engine {
                 e.after.retain(|&x| x != c);
             }
         }
-        // They may have waited for nobody else, to stop or to start.
+        // These neighbours may have been waiting only for `c`, to stop or to start.
         for x in edges.after.into_iter().chain(edges.dependents) {
             self.nodes[n].notice(x);
         }

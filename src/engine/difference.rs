@@ -1,4 +1,4 @@
-//! The difference between what runs and another plan: one comparison for what an apply does and for what it would do.
+//! Compares the running tree with a new plan. An apply and its preview use the same comparison.
 
 use crate::Engine;
 use crate::apply::ApplyToken;
@@ -13,42 +13,43 @@ use crate::view::State;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-/// Children and a new plan.
+/// How the children of one supervisor differ from a new plan.
 #[derive(Debug, Default)]
 pub(crate) struct Difference {
-    /// Planned no more.
+    /// Children that are no longer in the plan.
     pub removed: Vec<ChildIx>,
-    /// What they run is not what is planned.
+    /// Children that must restart because their configuration has changed.
     pub changed: Vec<ChildIx>,
-    /// Go with a changed one: who, because of whom.
+    /// Pairs of a child that restarts with a changed sibling, and that sibling.
     pub along: Vec<(ChildIx, ChildIx)>,
 }
 
-/// What an apply would do to one path now.
+/// What an apply would do to one path.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Prospect {
-    /// Full path.
+    /// The full path.
     pub path: String,
-    /// What happens to it.
+    /// What would happen to the path.
     pub what: Outlook,
-    /// It runs now, under this generation; 0: it does not.
+    /// The generation that is running now, or 0 if there is none.
     pub generation: Gen,
-    /// What it runs.
+    /// For a worker, the key that it runs.
     pub key: Option<Key>,
-    /// It restarts when siblings that do the same work are ready, and they go on meanwhile.
+    /// The child restarts as part of a rolling restart, while the other instances of its pool keep running.
     pub in_turn: bool,
 }
 
-/// What happens to a path.
+/// The effect of an apply on one path.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outlook {
-    /// It is left alone; what it will be started with next may change.
+    /// The child is left alone, although its next start may use a new configuration.
     Stays,
-    /// It stops and starts again: what it runs has changed, or it goes with this path.
+    /// The child restarts. Contains the path of the sibling that causes this, or `None` if the child itself
+    /// has changed.
     Restarts(Option<String>),
-    /// It starts.
+    /// The child starts.
     Starts,
-    /// It stops, and is planned no more.
+    /// The child stops and is removed.
     Stops,
 }
 
@@ -97,6 +98,7 @@ impl Engine {
         difference
     }
 
+    /// Returns whether `c` differs from `planned` in a way that cannot be changed in place.
     pub(crate) fn runs_another(&self, c: ChildIx, planned: &Item) -> bool {
         let (Some(old), Some(new)) = (self.child[c].worker(), planned.worker()) else {
             return self.is_revived_by(c, planned);
@@ -134,7 +136,7 @@ impl Engine {
         }
     }
 
-    /// Whether another key means a restart now.
+    /// Returns whether a changed key restarts the child now, rather than taking effect at its next start.
     pub(crate) fn is_restarted_by_key(&self, c: ChildIx, restart: Restart) -> bool {
         let child = &self.child[c];
         let runs = match child.st {
@@ -152,7 +154,8 @@ impl Engine {
         (has_failed || runs && restart != Restart::Temporary) && !self.is_held(c)
     }
 
-    /// Whom crashes of the changed ones would take along under the new plan.
+    /// Returns the siblings that are in the restart groups of the changed children under the new plan, each
+    /// with the child that causes its restart.
     fn along(
         &self,
         new: &SupervisorSpec,
@@ -180,7 +183,7 @@ impl Engine {
         let group = restart_groups(new.strategy, new.order, &edges);
         let mut known = vec![false; stay.len()];
         for &c in changed {
-            // One that goes along with another takes nobody along whom that one does not.
+            // If a child is already in a restart group, its own group adds no further members.
             let Some(&at) = places.get(id_of(c)).filter(|&&at| !known[at]) else { continue };
             for at in group(at) {
                 known[at] = true;
@@ -195,8 +198,9 @@ impl Engine {
 }
 
 impl Engine {
-    /// What [`crate::Verb::Apply`] would do now, path by path: first what stays or starts, in the order of the new
-    /// plan, then what goes. The same comparison as that of the apply itself.
+    /// Previews what [`crate::Verb::Apply`] would do to each path, using the same comparison as the apply
+    /// itself. Paths that stay or start come first, in the order of the new plan, followed by the removed
+    /// ones.
     pub fn foresee(&self, path: &str, apply: &Apply) -> Result<Vec<Prospect>, ErrorKind> {
         let root = self.root_to_apply(path, apply)?;
         let item = forest::root_item(apply.tree.clone());
@@ -330,7 +334,7 @@ impl Engine {
         }
     }
 
-    /// A worker that becomes a supervisor, or the reverse.
+    /// Previews a worker that becomes a supervisor, or the reverse.
     fn foresee_other_kind(&self, c: ChildIx, new: &Item, prospects: &mut Vec<Prospect>) {
         let first = prospects.len();
         self.foresee_child(
@@ -353,7 +357,7 @@ impl Engine {
         }
     }
 
-    /// Below a supervisor that restarts: all that is planned comes back, and nothing else.
+    /// Previews the children of a supervisor that restarts. The planned children come back, and no others.
     pub(crate) fn foresee_again(
         &self,
         n: NodeIx,

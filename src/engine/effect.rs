@@ -1,63 +1,66 @@
-//! Everything the engine can ask for.
+//! The effects that the engine asks its embedder to carry out.
 
 use crate::event::{Gen, Key, PathId, ReqId};
 use crate::fact::Fact;
 use crate::spec;
 use std::time::Duration;
 
-/// To be carried out in this order. Outcomes come back as events, in whatever order they happen.
+/// An action for the embedder. Effects must be carried out in order; their outcomes may be reported as input
+/// events in any order.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
     /// Start a worker. Outcomes: `Started`, `Ready`, `Declined`, `Failed`, `Ended`.
     Start {
-        /// The attempt.
+        /// The generation of this start.
         generation: Gen,
         /// Path of the child.
         path: PathId,
-        /// What to start.
+        /// The embedder's key for the program to start.
         key: Key,
-        /// Never started before in this run of the tree.
+        /// The child has not been started before in this run of the tree.
         first: bool,
     },
-    /// Open the subtree of a supervisor, before its children. Outcomes: `Started`, `Declined`, `Failed`. There is no
-    /// `Ended` for it: the engine closes it by [`Effect::Close`].
+    /// Open a supervisor, that is, prepare its subtree before its children start. Outcomes: `Started`,
+    /// `Declined`, `Failed`. There is no `Ended` for a supervisor; the engine emits [`Effect::Close`]
+    /// instead.
     Open {
-        /// The attempt.
+        /// The generation of this start.
         generation: Gen,
         /// Path of the child.
         path: PathId,
     },
-    /// A supervisor has begun to stop or has never come up, and all its children are down: its subtree is closed.
+    /// Close a supervisor that has stopped or failed to start. All its children are down.
     Close {
-        /// The attempt.
+        /// The generation that was opened.
         generation: Gen,
         /// Path of the child.
         path: PathId,
     },
-    /// Ask it to stop: stop command, then signal. Outcome: `Ended`.
+    /// Stop a worker gracefully, with its stop command and then its stop signal. Outcome: `Ended`.
     Ask {
         /// Number of the generation.
         generation: Gen,
-        /// When it will be killed, for information: the deadline is the engine's own.
+        /// The time until the worker is killed. This is only informational, because the engine enforces the
+        /// deadline.
         within: Option<Duration>,
     },
-    /// Kill everything of it. Outcome: `Ended`.
+    /// Kill all processes of a worker. Outcome: `Ended`.
     Kill {
         /// Number of the generation.
         generation: Gen,
     },
-    /// The one answer to a request.
+    /// Reply to a request. Every request gets exactly one reply.
     Reply {
-        /// The number that the asker gave the request.
+        /// The ID of the request.
         id: ReqId,
-        /// The answer.
+        /// The reply.
         reply: Reply,
     },
-    /// Something to record.
+    /// An event to record in the history.
     Fact(Fact),
-    /// A tree has ended and nothing of it runs.
+    /// A tree has ended, and none of its services is running.
     TreeEnded {
-        /// Its root.
+        /// The root of the tree.
         path: PathId,
         /// How the tree ended.
         how: TreeEnd,
@@ -67,101 +70,103 @@ pub enum Effect {
 /// Why a tree ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TreeEnd {
-    /// It was asked to.
+    /// The tree was asked to stop.
     Stopped,
-    /// Its essential child ended; the status is the tree's.
+    /// An essential child exited for good. Its exit status becomes the tree's.
     Essential(crate::event::Exit),
-    /// It gave up: `exhausted = "exit"`, or its start failed.
+    /// The tree gave up with `exhausted = "exit"`, or failed to start.
     GaveUp,
-    /// It shut itself down (`auto_shutdown`, `StopSelf`).
+    /// The tree shut itself down (`auto_shutdown`, `StopSelf`).
     Shutdown,
-    /// It gave up: another node shall have it.
+    /// The tree gave up, and another node should take it over.
     Failover,
-    /// It gave up: the machine shall be rebooted.
+    /// The tree gave up, and the machine should be rebooted.
     Reboot,
 }
 
-/// Answers.
+/// The reply to a request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
-    /// It was done.
+    /// The request succeeded.
     Ok,
     /// The start function declined (`{ok, undefined}`).
     Ignored,
-    /// Not done.
+    /// The request was refused or failed.
     Error(ErrorKind),
-    /// `get_childspec`.
+    /// The result of `get_childspec`.
     Spec {
-        /// Restart type.
+        /// The restart type.
         restart: spec::Restart,
-        /// Significant.
+        /// Whether the child is significant.
         significant: bool,
-        /// Shutdown.
+        /// How the child is stopped.
         shutdown: spec::Shutdown,
-        /// A supervisor.
+        /// Whether the child is a supervisor.
         supervisor: bool,
     },
-    /// `which_children`: latest in start order first.
+    /// The result of `which_children`, in reverse start order.
     Children(Vec<ChildInfo>),
-    /// `count_children`: specs, active, supervisors, workers.
+    /// The result of `count_children`: the numbers of specifications, active children, supervisors and
+    /// workers.
     Counts([usize; 4]),
 }
 
-/// A line of `which_children`.
+/// One child in the result of `which_children`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ChildInfo {
-    /// Child id; of an instance its name, of an instance whose restart is pending `None`.
+    /// The child's id, or the name of a pool instance. `None` for an instance whose restart is pending.
     pub id: Option<Box<str>>,
-    /// Running, not, or restarting.
+    /// Whether the child is running, down or restarting.
     pub state: ChildState,
-    /// A supervisor.
+    /// Whether the child is a supervisor.
     pub supervisor: bool,
 }
 
-/// What `which_children` says of a child.
+/// The state of a child, as `which_children` reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChildState {
-    /// A pid.
+    /// The child is running. OTP reports a pid.
     Running,
-    /// `undefined`.
+    /// The child is down. OTP reports `undefined`.
     Undefined,
-    /// `restarting`.
+    /// A restart is pending. OTP reports `restarting`.
     Restarting,
 }
 
 /// Why a request was refused or failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ErrorKind {
-    /// The supervisor is not running, or ended before it could answer.
+    /// The supervisor is not running, or exited before it could reply.
     Noproc,
     /// No such child.
     NotFound,
-    /// `start_child`: this id exists and runs.
+    /// For `start_child`: a child with this id is already running.
     AlreadyStarted,
-    /// `start_child`: this id exists and does not run.
+    /// For `start_child`: a child with this id exists but is not running.
     AlreadyPresent,
-    /// It runs.
+    /// The child is running.
     Running,
-    /// Its restart is pending.
+    /// A restart of the child is pending.
     Restarting,
     /// The start attempt failed.
     StartFailed,
-    /// The child spec is refused.
+    /// The child specification is invalid.
     BadSpec,
-    /// Not available with this strategy.
+    /// The request is not available under the `simple_one_for_one` strategy.
     SimpleOneForOne,
-    /// Not returned any more: an operator can restart a temporary child.
+    /// No longer returned, because an operator can now restart a temporary child.
     Temporary,
-    /// *Beyond OTP*: overtaken by a stop from above or by another request.
+    /// *Beyond OTP*: the request was interrupted by another request or by the stop of a supervisor.
     Overtaken,
-    /// *Beyond OTP*: that tree exists already.
+    /// *Beyond OTP*: a tree with this id already exists.
     TreeExists,
-    /// *Beyond OTP*: it is held, or a restart is refused because it or one of its dependencies is stopped or parked.
+    /// *Beyond OTP*: the child is held, or a restart is refused because the child or one of its dependencies
+    /// is stopped or parked.
     Held,
 }
 
 impl ErrorKind {
-    /// The same in one clause.
+    /// Describes the error in a clause that can follow `cannot ...: `.
     pub fn clause(self) -> &'static str {
         match self {
             ErrorKind::Noproc => "its supervisor is not running",

@@ -1,22 +1,22 @@
-//! The forest and its one function.
+//! The [`Engine`] type and its main function, [`Engine::handle`].
 //!
-//! | rule | room |
+//! | topic | module |
 //! |---|---|
-//! | what wakes the engine, what it asks for, what it tells | `event`, `effect`, `fact`, `view` |
-//! | states of children; the one function that writes them | `child` |
-//! | supervisors: the mailbox | `node` |
-//! | supervisors: opened, started, ready, ending | `incarnation` |
-//! | order by list: one operation at a time (OTP) | `listed` |
-//! | order by dependencies: marks and two predicates | `dependencies` |
-//! | outcomes: started, ready, declined, failed, ended | `outcome` |
-//! | decisions: matrix, counting, giving up, parking | `decide`, `restart` |
-//! | ends for good, and what is essential | `final_end` |
-//! | the ladder, deadlines of subtrees, proper ends | `stop` |
-//! | OTP's API | `request` |
-//! | what a person says of a path | `hold`, `place` |
-//! | trees | `forest` |
-//! | another plan for a tree | `apply`, `difference`, `roll`, `trial` |
-//! | saving and adopting | `adopt`, `restore` |
+//! | input events, effects, events for the history, status rows | `event`, `effect`, `fact`, `view` |
+//! | child records and their states | `child` |
+//! | supervisor records and their mailboxes | `node` |
+//! | the life cycle of a supervisor | `incarnation` |
+//! | listed order: one operation at a time, as in OTP | `listed` |
+//! | dependency order: stop marks and two rules | `dependencies` |
+//! | outcomes: started, ready, declined, failed, exited | `outcome` |
+//! | restart decisions, restart limits and parking | `decide`, `restart` |
+//! | final exits and essential children | `final_exit` |
+//! | graceful stops, kills and subtree deadlines | `stop` |
+//! | OTP's supervisor API | `request` |
+//! | operator commands, and state stored per path | `hold`, `paths` |
+//! | adding and removing trees | `forest` |
+//! | applying a new plan | `apply`, `difference`, `rolling_restart`, `trial` |
+//! | saving state and adopting running services | `adopt`, `restore` |
 
 use crate::child::{ChildIx, Children};
 use crate::event::{Event, Gen, PathId, ReqId};
@@ -30,7 +30,7 @@ use crate::{Effect, Time};
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasherDefault, Hasher};
 
-/// The whole forest: every tree, every supervisor, every child.
+/// The supervision state of all trees, with their supervisors and children.
 #[derive(Debug)]
 pub struct Engine {
     pub(crate) now: Time,
@@ -38,16 +38,17 @@ pub struct Engine {
     pub(crate) child: Children,
     pub(crate) nodes: Nodes,
     pub(crate) trees: Vec<Tree>,
-    /// Who has which current generation.
+    /// The child of each current generation.
     pub(crate) generations: HashMap<Gen, ChildIx, BuildHasherDefault<GenHasher>>,
     pub(crate) timers: Timers,
+    /// Supervisors that have been woken and have not run yet.
     pub(crate) runnable: VecDeque<NodeIx>,
-    /// The chain that what is decided now belongs to.
+    /// The incident to which the current decisions belong.
     pub(crate) cause: Incident,
     pub(crate) effects: Vec<Effect>,
     /// Requests that several children answer together.
     pub(crate) shared: HashMap<ReqId, Shared>,
-    /// Trials of paths that the next plan brings.
+    /// Trial states to set once the next plan has created their paths.
     pub(crate) expected_trials: Vec<(String, Trial)>,
     last_generation: u64,
     last_incident: u64,
@@ -77,13 +78,13 @@ impl Default for Engine {
 }
 
 impl Engine {
-    /// An empty forest.
+    /// Creates an engine without any trees.
     pub fn new() -> Engine {
         Engine::default()
     }
 
-    /// Decides what follows from `event` at `now` and appends it to `effects`. Total: any event in any state. A `now`
-    /// before that of the last call counts as the same moment.
+    /// Handles `event` at time `now` and appends the resulting effects. Any event is accepted in any state. A
+    /// `now` before that of the previous call is treated as no time having passed.
     pub fn handle(&mut self, now: Time, event: Event, effects: &mut Vec<Effect>) {
         self.begin_turn(now, effects);
         let child = self.child_of(&event);
@@ -110,7 +111,8 @@ impl Engine {
         }
     }
 
-    /// Deadlines that are due act, in their order; everything that follows from one does before the next.
+    /// Fires the timers that are due, in order. All consequences of one timer are handled before the next
+    /// fires.
     fn tick(&mut self) {
         while let Some((at, timer, alarm)) = self.timers.first() {
             if at > self.now {
@@ -143,53 +145,55 @@ impl Engine {
         std::mem::swap(&mut self.effects, effects);
     }
 
-    /// When `Tick` is wanted at the latest.
+    /// Returns the time at which the engine next needs an [`Event::Tick`].
     pub fn next_deadline(&self) -> Option<Time> {
         self.timers.first().map(|(at, ..)| at)
     }
 
-    /// Events that were dropped because their generation was not current.
+    /// Returns how many input events were ignored because their generation was no longer current.
     pub fn stale_events(&self) -> u64 {
         self.stale
     }
 
-    /// The full path, ids joined by `/`.
+    /// Returns the full path, with ids joined by `/`.
     pub fn path(&self, id: PathId) -> String {
         self.places.spell(id)
     }
 
-    /// The path of a full name.
+    /// Looks up the ID of a full path.
     pub fn find(&self, path: &str) -> Option<PathId> {
         self.places.find(path)
     }
 
-    /// The path whose attempt this is, while it is current.
+    /// Returns the path of a generation, as long as that generation is current.
     pub fn path_of(&self, generation: Gen) -> Option<PathId> {
         self.generations.get(&generation).map(|&c| self.child[c].path)
     }
 
-    /// Generations up to this one were used before: those to come are greater.
+    /// Makes sure that all future generation numbers are greater than `up_to`.
     pub fn reserve_generations(&mut self, up_to: Gen) {
         self.last_generation = self.last_generation.max(up_to.0);
     }
 
-    /// The greatest generation given out so far.
+    /// Returns the highest generation number used so far.
     pub fn last_generation(&self) -> Gen {
         Gen(self.last_generation)
     }
 
-    /// Numbers of incidents up to this one were used before.
+    /// Makes sure that all future incident numbers are greater than `up_to`.
     pub fn reserve_incidents(&mut self, up_to: Incident) {
         self.last_incident = self.last_incident.max(up_to.0);
     }
 
-    /// The greatest number of an incident given out so far.
+    /// Returns the highest incident number used so far.
     pub fn last_incident(&self) -> Incident {
         Incident(self.last_incident)
     }
 
-    /// Paths whose row, or what is saved of them, may have changed since the last call, also those that have vanished.
-    /// To be called before `handle` is called again, else a path that has vanished cannot be spelled any more.
+    /// Appends the paths whose row or saved state may have changed since the last call, including removed
+    /// paths.
+    ///
+    /// Call this before the next `handle`, which frees the IDs of removed paths.
     pub fn take_changed(&mut self, into: &mut Vec<PathId>) {
         while let Some((id, child)) = self.places.pop_dirty() {
             if let Some(c) = child {
@@ -210,7 +214,8 @@ impl Engine {
     }
 }
 
-/// A deadline holds while its child has the timer, the end of a hold while the hold has that end.
+/// Returns whether a timer in the heap is still in effect: its child still has this timer, or its hold still
+/// ends at this time.
 fn is_valid(child: &Children, places: &Places, at: Time, timer: TimerId, alarm: Alarm) -> bool {
     match (alarm, alarm.child()) {
         (_, Some(c)) => child[c].timer == timer,
@@ -221,8 +226,8 @@ fn is_valid(child: &Children, places: &Places, at: Time, timer: TimerId, alarm: 
     }
 }
 
-/// Generations are numbers in sequence: new ones lie side by side in the table, and the top bits, by which it tells
-/// neighbours apart, are spread.
+/// A hasher for sequential generation numbers. It keeps the low bits, so that new entries are adjacent in the
+/// table, and mixes the top bits, which the table uses to tell neighbours apart.
 #[derive(Debug, Default)]
 pub(crate) struct GenHasher(u64);
 

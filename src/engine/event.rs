@@ -1,100 +1,106 @@
-//! Everything that can wake the engine.
+//! The input events of the engine.
 
 use crate::spec;
 use crate::time::Time;
 use std::fmt;
 use std::time::Duration;
 
-/// One start attempt of one child. One counter for the whole engine, never reused; 0 is nobody.
+/// A generation: one start attempt of one child. Numbers come from one counter for the whole engine and are
+/// never reused. 0 means none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Gen(pub u64);
 
-/// The embedder's name for what a worker spec starts (an index into its own table).
+/// The embedder's identifier for the program that a worker runs, such as an index into its own table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key(pub u32);
 
-/// A path of the forest as a small number. [`crate::Engine::path`] spells it out; valid as long as the child is
-/// known, and for one that has just vanished until the next call of `handle`.
+/// The numeric ID of a path, which [`crate::Engine::path`] converts to text. It is valid while the child is
+/// known and, after its removal, until the next call of `handle`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PathId(pub u32);
 
-/// The asker's own number of a request; comes back once in [`crate::Effect::Reply`].
+/// A request ID chosen by the caller. It is returned exactly once, in [`crate::Effect::Reply`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReqId(pub u64);
 
-/// An outcome, a request, or the passing of time. An event about a generation that is no longer current is counted
-/// and dropped.
+/// The outcome of an effect, a request, or the passing of time. An event for a generation that is no longer
+/// current is counted and ignored.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Event {
-    /// The start function returned: the program was executed, the subtree opened. Ready too, if the spec asks no more.
+    /// The program was executed, or the supervisor was opened; in OTP, the start function returned. A worker
+    /// without further readiness conditions is then ready.
     Started {
-        /// Which attempt.
+        /// The generation that the event is about.
         generation: Gen,
     },
-    /// The readiness condition holds (implies `Started`). For a one-shot: never; it has `Ended`.
+    /// The readiness probe has succeeded. This implies `Started`. A one-shot reports `Ended` instead.
     Ready {
-        /// Which attempt.
+        /// The generation that the event is about.
         generation: Gen,
     },
-    /// OTP's `ignore`: declined to start, no process, no error.
+    /// The child declined to start (OTP's `ignore`). There is no process and no error.
     Declined {
-        /// Which attempt.
+        /// The generation that the event is about.
         generation: Gen,
     },
-    /// The start failed and nothing of it is left running.
+    /// The start failed, and no process is left running.
     Failed {
-        /// Which attempt.
+        /// The generation that the event is about.
         generation: Gen,
         /// Why the start failed.
         why: FailedStart,
     },
-    /// The process was reaped *and* nothing of it is left. Last event of a generation. Of a supervisor's generation:
-    /// it was killed from outside, as only tests can; its children get no orderly shutdown.
+    /// The main process was reaped *and* no other process is left. This is the last event of a generation.
+    ///
+    /// For a supervisor's generation, it means that the supervisor was killed and its children get no
+    /// graceful shutdown. Only tests do that.
     Ended {
-        /// Which attempt.
+        /// The generation that the event is about.
         generation: Gen,
-        /// How the process ended.
+        /// How the process exited.
         exit: Exit,
     },
-    /// A health check failed: decided like an abnormal end now, but the child must still be stopped.
+    /// A health check failed. This is handled like an abnormal exit, except that the child still has to be
+    /// stopped.
     Sick {
-        /// Which attempt.
+        /// The generation that the event is about.
         generation: Gen,
     },
-    /// It needs so much longer to start, to do its work (a one-shot) or to stop: the deadline is not before that.
+    /// The child asks for more time to start, to finish (a one-shot) or to stop. Its deadline is postponed if
+    /// necessary.
     Extended {
-        /// Which attempt.
+        /// The generation that the event is about.
         generation: Gen,
-        /// From now on.
+        /// The time needed, counted from now.
         by: Duration,
     },
     /// A request. `path` is resolved when the request is processed.
     Request {
-        /// Comes back in the reply.
+        /// The ID to use in the reply.
         id: ReqId,
-        /// Full path of the supervisor (OTP verbs) or of the child or supervisor (verbs of a person).
+        /// The full path of the supervisor for OTP's API, or of the target for an operator command.
         path: Box<str>,
-        /// What is wanted.
+        /// The requested operation.
         verb: Verb,
     },
-    /// Time has passed: deadlines that are due act. Sent after all other events of a moment.
+    /// Time has passed, so the timers that are due fire. Send it after all other events of the same moment.
     Tick,
 }
 
-/// How a process or task ended.
+/// How a process or task exited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Exit {
-    /// `exit(n)`.
+    /// It exited with this code.
     Code(i32),
-    /// By signal n.
+    /// It was terminated by this signal.
     Signal(i32),
-    /// A task or actor of the embedder, in OTP's words.
+    /// A task or actor of the embedder exited with this OTP reason.
     Reason(Reason),
-    /// It ended, nobody knows how. Counts as a crash.
+    /// The exit status is unknown. This counts as a crash.
     Unknown,
 }
 
-/// Exit reasons (OTP). The first three are *normal exits*: no crash.
+/// OTP's exit reasons. The first three are *normal exits*, not crashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Reason {
     /// `normal`.
@@ -105,11 +111,11 @@ pub enum Reason {
     ShutdownTerm,
     /// Any other error.
     Crash,
-    /// Killed.
+    /// The child was killed.
     Killed,
     /// A supervisor that could not start because of a child: `{shutdown, {failed_to_start_child, ...}}`.
     FailedStart,
-    /// Bad child specifications.
+    /// A supervisor had invalid child specifications.
     BadSpec,
     /// *Beyond OTP*: started, but not ready in time.
     NotReady,
@@ -118,7 +124,7 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// `normal`, `shutdown` and `{shutdown, _}`.
+    /// Returns whether the reason is `normal`, `shutdown` or `{shutdown, _}`.
     pub fn is_normal(self) -> bool {
         matches!(self, Reason::Normal | Reason::Shutdown | Reason::ShutdownTerm | Reason::FailedStart)
     }
@@ -143,29 +149,30 @@ impl fmt::Display for Reason {
 /// Why a start failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum FailedStart {
-    /// It could not be started at all (no such program, no descriptors, ...): details are the embedder's.
+    /// The program could not be executed, for example because it does not exist. The embedder knows the
+    /// details.
     Error,
-    /// It ran and ended before it was ready.
+    /// The program exited before it was ready.
     Ended(Exit),
-    /// It ran and was not ready in time.
+    /// The program was not ready in time.
     TooLate,
     /// A child of this supervisor could not be started.
     Child,
 }
 
-/// What can be asked.
+/// The operation that a request asks for.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Verb {
-    // ---- OTP's API; the path names the supervisor
-    /// `start_child/2`. Appended to the start order.
+    // ---- OTP's API. The path names the supervisor.
+    /// `start_child/2`. The child is appended to the start order.
     StartChild(Box<spec::Child>),
     /// `start_child/2` of a `simple_one_for_one` supervisor. `key` overrides the template's key for this instance,
     /// also in its restarts.
     StartInstance {
-        /// What to start instead of the template's own key.
+        /// The key to start instead of the template's key.
         key: Option<Key>,
     },
-    /// `terminate_child/2`; the spec stays.
+    /// `terminate_child/2`. The specification is kept.
     TerminateChild(Box<str>),
     /// `restart_child/2`.
     RestartChild(Box<str>),
@@ -177,52 +184,54 @@ pub enum Verb {
     WhichChildren,
     /// `count_children/1`.
     CountChildren,
-    /// The supervisor stops its children in order and ends with this reason, as if by itself.
+    /// Makes the supervisor stop its children in order and exit with this reason, as if it had exited by
+    /// itself.
     StopSelf(Reason),
-    /// `sys:suspend/1`: look at no message until `Resume`. For tests.
+    /// `sys:suspend/1`: handles no message until `Resume`. Used by tests.
     Suspend,
     /// `sys:resume/1`.
     Resume,
 
-    // ---- a person's verbs; the path names a child, a supervisor or a tree
-    /// Wanted up: lifts hold by `Stop`, empties the window of a parked one, hurries a back-off. Never counted.
+    // ---- Operator commands. The path names a child, a supervisor or a tree.
+    /// Starts the child without counting a restart. Also undoes `Stop`, unparks the child and skips a pending
+    /// backoff.
     Start,
-    /// Stopped, and stays so until `Start`: a hold without end, then terminate.
+    /// Stops the child and keeps it down until `Start`.
     Stop {
-        /// By dependencies: those that are `after` it too.
+        /// In dependency order, also stops the child's dependents.
         with_dependents: bool,
     },
-    /// What a crash of it would do, in order, uncounted.
+    /// Restarts the child with its restart group, as a crash would, but without counting the restart.
     Restart {
-        /// Leave its siblings alone.
+        /// Restarts only this child, not its siblings.
         only: bool,
     },
-    /// Restarts below are suspended until `Release` or this time.
+    /// Suspends automatic restarts at and below the path until `Release` or `until`.
     Hold {
-        /// End of the hold.
+        /// When the hold ends, or `None` if it lasts until `Release`.
         until: Option<Time>,
     },
-    /// Restarts on again; what ended meanwhile and would have been restarted is started.
+    /// Ends a hold, and starts the children that exited during it and would have been restarted.
     Release,
-    /// Give up waiting for a child that cannot be killed.
+    /// Stops waiting for a child that cannot be killed.
     Abandon,
 
-    // ---- the forest; the path is the tree's id
+    // ---- Operations on trees. The path is the tree's id.
     /// Adds a tree and starts it.
     AddTree(Box<spec::Tree>),
-    /// The whole tree stops, in reverse order, for good. Overtakes whatever it is doing.
+    /// Stops the whole tree in reverse order, interrupting whatever it is doing. The tree is not restarted.
     StopTree,
-    /// Another plan for a tree that is there; the difference is carried out. Answered when all of it has been started;
-    /// `Overtaken` by the next one.
+    /// Applies a new plan to an existing tree. The reply comes when all changes have been started, or is
+    /// `Overtaken` if another apply follows first.
     Apply(Box<Apply>),
 }
 
-/// Another plan for a tree.
+/// A new plan for an existing tree.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Apply {
-    /// The plan. A worker whose [`Key`] is the one it runs stays, whatever else has changed: the embedder gives what
-    /// is the same to it the same key.
+    /// The new plan. A worker whose [`Key`] is unchanged keeps running, whatever else has changed, so the
+    /// embedder must give equal programs the same key.
     pub tree: spec::Tree,
-    /// Which instances of pools, by the key of their own that they have, shall run what instead.
+    /// The old and new keys of pool instances that have a key of their own.
     pub instances: Vec<(Key, Key)>,
 }

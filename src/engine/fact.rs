@@ -1,4 +1,5 @@
-//! What happened, as values: each is recorded once, by one place, and read back by `why`, `events` and the history.
+//! The events that the engine reports for the history. Each is emitted once, and is read back by
+//! `woodward why` and `woodward events`.
 
 use crate::effect::TreeEnd;
 use crate::event::{Exit, FailedStart, Gen, PathId, Reason};
@@ -6,137 +7,139 @@ use crate::spec::{Exhausted, Strategy};
 use crate::time::Time;
 use std::time::Duration;
 
-/// A chain of cause and effect: everything that follows from one crash, one request, one deadline has its number.
+/// The number of an incident: one crash, request or timeout, together with everything that follows from it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incident(pub u64);
 
-/// One thing that happened to one child or supervisor.
+/// An event in the history of one child or supervisor.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Fact {
-    /// The chain it belongs to.
+    /// The incident that the event belongs to.
     pub incident: Incident,
-    /// Whom it is about.
+    /// The child or supervisor concerned.
     pub path: PathId,
-    /// Which attempt; 0 when none.
+    /// The generation concerned, or 0 if there is none.
     pub generation: Gen,
     /// What happened.
     pub what: What,
 }
 
-/// What happened.
+/// The kind of a [`Fact`], with its details.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum What {
-    /// A start attempt goes out.
+    /// A start attempt has begun.
     Starting,
-    /// Found running and taken over under its old generation.
+    /// The child was found running and was adopted under its old generation.
     Adopted,
-    /// Executed (supervisor: opened).
+    /// The program was executed, or the supervisor was opened.
     Started,
-    /// Ready (supervisor: all its children are, or need not be).
+    /// The child became ready. A supervisor is ready when all children that it waits for are ready.
     Ready,
-    /// Declined.
+    /// The child declined to start.
     Declined,
-    /// A one-shot did its work.
+    /// A one-shot finished successfully.
     Done,
     /// A start failed.
     StartFailed {
         /// Why the start failed.
         why: FailedStart,
     },
-    /// A child or supervisor ended.
+    /// A child or supervisor exited.
     Ended {
-        /// How the process ended, of a supervisor `Exit::Reason`.
+        /// The exit status. For a supervisor it is an `Exit::Reason`.
         exit: Exit,
-        /// As it is judged.
+        /// The exit reason derived from the status.
         reason: Reason,
-        /// We had asked it to.
+        /// The child had been asked to stop.
         asked: bool,
     },
     /// A health check failed.
     Sick,
-    /// A restart was decided, and counted if `count > 0`. About the child that ended.
+    /// The supervisor decided to restart this child. The restart was counted if `count > 0`.
     Restart {
         /// The strategy applied.
         strategy: Strategy,
         /// How many other children stop or start with it.
         others: u32,
-        /// Restarts in the window, this one included; 0: not counted (a person asked).
+        /// The number of restarts in the window, including this one. 0 means that an operator requested the
+        /// restart, so it was not counted.
         count: u32,
-        /// Limit.
+        /// The most restarts allowed within `period`.
         intensity: u32,
-        /// Window, seconds.
+        /// The length of the restart window in seconds.
         period: u32,
-        /// The child's own account, not the supervisor's.
+        /// The restart counts against the child's own limit, not the supervisor's.
         own_limit: bool,
     },
-    /// Stopped and started again because of `with`.
+    /// The child is restarted because it is in the restart group of a sibling.
     DraggedAlong {
         /// The sibling that caused it.
         with: PathId,
     },
-    /// Another plan was applied.
+    /// An apply affects this child.
     ByApply {
-        /// What follows for this child.
+        /// What the apply does to the child.
         what: ByApply,
     },
-    /// The restart waits.
+    /// The restart is delayed by a backoff.
     Backoff {
-        /// Until then.
+        /// When the backoff ends.
         until: Time,
-        /// Number of the restart since it was last quiet, from 0.
+        /// The number of this restart since the backoff was last reset, counted from 0.
         n: u32,
     },
-    /// Asked to stop.
+    /// The child was asked to stop.
     Asked {
         /// Time until it is killed.
         within: Option<Duration>,
     },
-    /// Killed, the time to stop being over (or `brutal_kill`).
+    /// The child was killed, because its shutdown timeout expired or it uses `brutal_kill`.
     Killed,
-    /// Killed, but not gone.
+    /// The child was killed but has not exited.
     Stuck,
-    /// OTP's report `child_terminated`: a child ended by itself, and it is permanent or it did not exit normally.
+    /// OTP's `child_terminated` report: a child exited unrequested, and either it is permanent or the exit
+    /// was abnormal.
     ReportChildTerminated {
         /// The exit reason.
         reason: Reason,
     },
-    /// OTP's report `start_error`.
+    /// OTP's `start_error` report.
     ReportStartError,
-    /// OTP's report `shutdown_error`: it ended in another way than asked; of a pool `count` instances at once.
+    /// OTP's `shutdown_error` report: a child that was being stopped exited with an unexpected reason.
     ReportShutdownError {
         /// The exit reason.
         reason: Reason,
-        /// Instances, for a pool.
+        /// For a pool, the number of instances that exited with this reason.
         count: Option<u32>,
     },
-    /// The limit is exceeded (OTP's report `max_intensity`): about the child that was to be restarted.
+    /// Restarting this child would exceed the restart limit (OTP's `max_intensity` report).
     LimitExceeded {
-        /// What follows.
+        /// The configured consequence.
         then: Exhausted,
-        /// The child's own account.
+        /// The child's own limit was exceeded, not the supervisor's.
         own_limit: bool,
     },
-    /// A significant child's end shuts its supervisor down. About the child.
+    /// The exit of this significant child shuts down its supervisor.
     AutoShutdown,
-    /// Parked: down until a person or the time.
+    /// The child was parked. It stays down until an operator starts it or its retry time comes.
     Parked {
-        /// Tried again then.
+        /// The retry time, if there is one.
         until: Option<Time>,
     },
-    /// Held by a person.
+    /// An operator has set a hold.
     Held {
-        /// End.
+        /// When the hold ends, if it is limited.
         until: Option<Time>,
     },
-    /// Released by a person, or the hold's time is over.
+    /// A hold was released by an operator or has expired.
     Released,
-    /// Stopped by a person.
+    /// An operator stopped the child.
     StoppedByHand,
-    /// Started by a person.
+    /// An operator started the child.
     StartedByHand,
     /// A supervisor begins to stop.
     Stopping {
-        /// With this reason.
+        /// The reason with which the supervisor will exit.
         reason: Reason,
     },
     /// The tree has ended.
@@ -146,13 +149,13 @@ pub enum What {
     },
 }
 
-/// What applying another plan means for a child.
+/// What an apply does to a child.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ByApply {
-    /// It is new, and starts.
+    /// The child is new and is started.
     Started,
-    /// What it runs has changed: it stops and starts again. Not counted.
+    /// The child has changed and is restarted. The restart is not counted.
     Restarted,
-    /// It is planned no more, and stops.
+    /// The child was removed from the plan and is stopped.
     Stopped,
 }

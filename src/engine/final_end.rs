@@ -1,11 +1,17 @@
-//! Ends for good, and what they do to the tree.
+//! Final exits, and how the final exit of an essential child ends its tree.
 //!
-//! A child is *over* when nothing but a person will start it again: it ended and its type is not to be restarted, its
-//! start failed and is not tried again, no retry can help, its limit parks it for good, its one-shot work is done, or it
-//! is temporary and was stopped with its group. Every such way leads through [`Engine::over`], and there alone
-//! `essential` is looked at: the tree ends with the status of what is over.
+//! An exit is *final* if only an operator can start the child again:
 //!
-//! What a person stops or another plan removes is not over, nor is what ends while its supervisor does.
+//! * The child exited, and its restart type does not restart it.
+//! * Its start failed and is not retried.
+//! * Its exit status prevents a restart, or its restart limit parks it.
+//! * It is a one-shot that has finished.
+//! * It is temporary and was stopped with its restart group.
+//!
+//! All of these lead to [`Engine::handle_final_exit`], the only place where `essential` ends a tree. The tree
+//! then has that child's exit status.
+//!
+//! An exit is not final if an operator stopped the child, an apply removed it, or its supervisor is stopping.
 
 use crate::child::{ChildIx, ChildStatus};
 use crate::effect::TreeEnd;
@@ -15,8 +21,8 @@ use crate::plan::{Item, SupervisorSpec};
 use crate::{Engine, Reason};
 
 impl Engine {
-    /// `c` is down, and nothing but a person will start it again. Its record goes if its supervisor keeps none of it.
-    /// Whether the tree ends because of it.
+    /// Handles the final exit of `c`, and drops its record if the supervisor does not keep it. Returns
+    /// whether the tree ends as a result.
     pub(crate) fn over(&mut self, c: ChildIx) -> bool {
         let n = self.child[c].node;
         let (status, tree) = (self.essential_status(c), self.tree_of(n));
@@ -34,7 +40,8 @@ impl Engine {
         }
     }
 
-    /// The status that the tree has if `c` is over; `None`: neither it nor anything below it is essential.
+    /// Returns the exit status that the final exit of `c` gives its tree, or `None` if neither `c` nor
+    /// anything below it is essential.
     fn essential_status(&self, c: ChildIx) -> Option<Exit> {
         let child = &self.child[c];
         match (child.worker(), child.item.supervisor()) {
@@ -48,7 +55,8 @@ impl Engine {
         }
     }
 
-    /// How a worker ended. One that was ended because of a failure has failed, whatever it answered.
+    /// Returns a worker's exit status. A worker that was stopped because of a failure counts as failed even
+    /// if it exited with code 0.
     fn status_of(&self, c: ChildIx) -> Exit {
         let child = &self.child[c];
         if child.is_unexecuted() {
@@ -58,13 +66,14 @@ impl Engine {
         match child.past.reason {
             _ if child.is_sick() => failing(exit, Reason::Sick),
             Some(Reason::NotReady) => failing(exit, Reason::NotReady),
-            // Stopped with its group, because of another's failure.
+            // The worker was stopped with its restart group because a sibling failed.
             Some(Reason::Shutdown) if exit == Exit::Code(0) => Exit::Reason(Reason::Killed),
             _ => exit,
         }
     }
 
-    /// The last end of the first essential worker below a supervisor that does not run any more.
+    /// Returns the last exit status of the first essential worker below a supervisor that is no longer
+    /// running.
     fn status_below(&self, above: PathId, sup: &SupervisorSpec) -> Option<Exit> {
         let status = |path: PathId, item: &Item| match (item.worker(), item.supervisor()) {
             _ if self.places[path].is_stopped() => None,
@@ -78,7 +87,7 @@ impl Engine {
         sup.items.iter().find_map(|item| status(self.places.below(above, &item.id)?, item))
     }
 
-    /// The status of the essential child because of which a supervisor gave up.
+    /// Returns the exit status of the essential child that made a supervisor give up.
     pub(crate) fn blamed_status(&self, n: NodeIx) -> Option<Exit> {
         let c = self.nodes[n].culprit.filter(|&c| self.child[c].node == n)?;
         match self.child[c].worker() {
@@ -87,14 +96,15 @@ impl Engine {
         }
     }
 
-    /// With which status of an essential child the tree `root` gave up last; `None`: not because of one.
+    /// Returns the exit status of the essential child that last made the tree `root` give up, or `None` if
+    /// the cause was not an essential child.
     pub fn blamed_exit(&self, root: PathId) -> Option<Exit> {
         let c = self.places[root].child?;
         self.child[c].gave_up().flatten().map(|exit| failing(exit, Reason::Crash))
     }
 }
 
-/// A failure that exited normally has no status that would tell.
+/// Replaces a successful exit status with `reason`, so that the status shows the failure.
 fn failing(exit: Exit, reason: Reason) -> Exit {
     match exit {
         Exit::Code(0) => Exit::Reason(reason),

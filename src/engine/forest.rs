@@ -1,7 +1,7 @@
-//! The forest: the supervisor of all trees, and the one that never restarts anything.
+//! The forest: the built-in supervisor of all trees, which never restarts anything.
 //!
-//! Its children are the root supervisors, side by side, its mailbox is always open. The end of a root is the end of its
-//! tree: `exhausted` of the root says what it means.
+//! Its children are the root supervisors. They run independently of each other, and its mailbox is always
+//! open. A tree ends when its root exits, and the root's `exhausted` setting determines what that means.
 
 use crate::apply::ApplyToken;
 use crate::child::{ChildIx, ChildStatus, NOBODY, Want};
@@ -15,19 +15,19 @@ use crate::spec::{self, Exhausted, Order, Restart, Shutdown};
 use crate::{Engine, Reply, Time};
 use std::sync::Arc;
 
-/// What is known of a tree besides its root.
+/// The state of a tree in addition to its root's child record.
 #[derive(Debug)]
 pub(crate) struct Tree {
     pub root: ChildIx,
-    /// Seed of its jitter.
+    /// The seed for the jitter of its backoffs.
     pub seed: u64,
-    /// Why it is ending; the first word counts.
+    /// Why the tree is ending. The first reason that is recorded is kept.
     pub end: Option<TreeEnd>,
-    /// Another plan is being applied: who waits for that.
+    /// The request and the token of the apply in progress.
     pub applying: Option<(ReqId, ApplyToken)>,
 }
 
-/// A root as a child of the forest.
+/// Returns the specification of a tree's root as a child of the forest.
 pub(crate) fn root_item(tree: spec::Tree) -> Item {
     Item::new(spec::Child {
         id: tree.id,
@@ -59,7 +59,8 @@ impl Engine {
         }
     }
 
-    /// Makes the root's record, down; `None` if a tree of that name lives.
+    /// Creates the root's child record in the `Down` state. Returns `None` if a tree with this name is
+    /// running or about to restart.
     pub(crate) fn insert_tree(&mut self, tree: spec::Tree) -> Option<ChildIx> {
         let seed = tree.seed;
         let item = root_item(tree);
@@ -120,7 +121,7 @@ impl Engine {
         }
     }
 
-    /// What it was going to end with does not count any more: it was parked, or starts again.
+    /// Clears the recorded reason for the end of a tree, because the tree was parked or is starting again.
     pub(crate) fn forget_tree_end(&mut self, root: ChildIx) {
         if let Some(tree) = self.trees.iter_mut().find(|tree| tree.root == root) {
             tree.end = None;
@@ -132,7 +133,7 @@ impl Engine {
         self.trees.iter().find(|tree| tree.root == root && root != NOBODY).map_or(0, |tree| tree.seed)
     }
 
-    /// A root that gave up: before its end is looked at.
+    /// Records why a tree ends when its root has given up. Must be called before the root's exit is handled.
     pub(crate) fn root_gave_up(&mut self, root: ChildIx, exhausted: Exhausted) {
         self.note_tree_end(
             root,
@@ -144,7 +145,7 @@ impl Engine {
         );
     }
 
-    /// Nothing of the tree runs any more.
+    /// Reports that a tree has ended, after all of its services have stopped.
     pub(crate) fn tree_ended(&mut self, root: ChildIx) {
         self.child[root].want = Want::Down;
         let Some(tree) = self.trees.iter_mut().find(|tree| tree.root == root) else { return };

@@ -1,9 +1,14 @@
-//! What a person says of a path, and what sticks to it: `hold`, `release`, `stop`, `start`.
+//! The operator commands `hold`, `release`, `stop` and `start`.
 //!
-//! The word is written down at once, even while the supervisor above is busy or down; what follows from it is a
-//! message in that supervisor's mailbox. *Held* (by `hold` or by `stop`, on the path or above it) means: running
-//! children are left alone, an end is recorded and nothing follows from it, group restarts neither stop nor start it, a
-//! new incarnation does not start it. A stop from above still stops it, and a person may start and stop it.
+//! A command is recorded on its path at once, even if the supervisor above is busy or down. Its consequences
+//! are queued as a message in that supervisor's mailbox.
+//!
+//! A child is *held* if `hold` or `stop` was applied to its path or to a path above it. For a held child:
+//!
+//! * A running process is left alone.
+//! * An exit is recorded, and nothing follows from it.
+//! * Group restarts neither stop nor start it, and a new incarnation of its supervisor does not start it.
+//! * It still stops when a supervisor above it stops, and an operator can start and stop it.
 
 use crate::child::{ChildIx, ChildStatus};
 use crate::effect::ErrorKind;
@@ -17,7 +22,7 @@ use crate::view::Hold;
 use crate::{Effect, Engine, Reply};
 
 impl Engine {
-    /// A person's verb has arrived.
+    /// Records an operator command on its path, and queues it for the supervisor if more has to be done.
     pub(crate) fn by_hand(&mut self, request: Request) {
         let Request { id, to, .. } = request;
         match request.verb {
@@ -67,7 +72,8 @@ impl Engine {
         self.post(n, Msg::Request(Box::new(request)));
     }
 
-    /// Who starts a group wants all of it: what was stopped or parked below is started, too.
+    /// Starts the stopped and parked children below `path`, because starting a supervisor means starting
+    /// everything in it.
     fn start_below(&mut self, id: ReqId, path: PathId) {
         let mut down = Vec::new();
         self.collect_kept_down(path, &mut down);
@@ -116,7 +122,8 @@ impl Engine {
         self.path_fact(path, What::Held { until });
     }
 
-    /// By a person, or because its time is over. Every supervisor at, above and below hears of it.
+    /// Ends the hold on a path, by request or on expiry. Notifies the supervisor above the path and all
+    /// supervisors at or below it.
     pub(crate) fn release(&mut self, path: PathId) {
         if self.places[path].sticky.as_ref().is_none_or(|s| s.hold.is_none()) {
             return;
@@ -138,7 +145,7 @@ impl Engine {
         }
     }
 
-    /// Gives up waiting for something that does not die.
+    /// Stops waiting for a process that cannot be killed, and treats it as exited.
     fn abandon(&mut self, path: PathId) -> Reply {
         match self.places[path].child {
             Some(c)
@@ -153,14 +160,14 @@ impl Engine {
         }
     }
 
-    /// A fact about a path, with or without a child there.
+    /// Emits a [`Fact`] about a path, whether or not a child exists there.
     pub(crate) fn path_fact(&mut self, path: PathId, what: What) {
         let place = &self.places[path];
         let generation = place.child.map_or_else(|| place.past(), |c| self.child[c].past).generation;
         self.effects.push(Effect::Fact(Fact { incident: self.cause, path, generation, what }));
     }
 
-    /// The tree a supervisor belongs to: its root's record.
+    /// Returns the child record of the root of the tree that contains this supervisor.
     pub(crate) fn tree_of(&self, n: NodeIx) -> ChildIx {
         let mut at = n;
         loop {

@@ -1,8 +1,13 @@
-//! The life of one incarnation of a supervisor: opened, started, ready, ending, gone.
+//! The life cycle of one incarnation of a supervisor, from its start to its exit.
 //!
-//! *Started* for its parent: the initial start is over, or only waits for readiness. *Ready*: every child that wants to
-//! be up has been ready once, or cannot be for now; a latch. *Ending*: everything below stops in reverse, whatever was
-//! going on is thrown away, and whoever waited for it is answered. Its end is then an end of a child of its parent.
+//! * *Started*: the initial start has finished, or only waits for readiness. The parent now considers it
+//!   started.
+//! * *Ready*: every child that should be up has been ready once, or cannot come up for now. A ready
+//!   supervisor stays ready.
+//! * *Ending*: the children stop in reverse order. The current operation is discarded, and its waiting
+//!   requests are answered.
+//!
+//! The parent handles the supervisor's exit like that of any other child.
 
 use crate::child::{ChildIx, ChildStatus, Stop};
 use crate::effect::ErrorKind;
@@ -17,7 +22,7 @@ use crate::{Effect, Engine, Exit, Reason, Reply};
 use std::sync::Arc;
 
 impl Engine {
-    /// The subtree is open: children are made, and the initial start begins.
+    /// Creates the children of a supervisor that has just been opened, and begins its initial start.
     pub(crate) fn opened(&mut self, n: NodeIx) {
         let sup = self.nodes[n].sup.clone();
         if !sup.valid {
@@ -46,7 +51,7 @@ impl Engine {
         self.wake(n);
     }
 
-    /// A child of a new incarnation: down if a person or a parking keeps it down.
+    /// Adds a planned child to a supervisor. The child waits to start unless its path is parked or held.
     pub(crate) fn add_planned(&mut self, n: NodeIx, item: Arc<Item>, place: PathId) -> ChildIx {
         match self.places[place].parked() {
             Some(until) if until.is_none_or(|until| until > self.now) => {
@@ -63,7 +68,7 @@ impl Engine {
         self.add_child(n, item, place, st)
     }
 
-    /// For its parent it has started.
+    /// Tells the parent that this supervisor has started.
     pub(crate) fn announce(&mut self, n: NodeIx) {
         if let Some(c) = self.nodes[n].child
             && self.child[c].st == ChildStatus::Starting
@@ -72,7 +77,8 @@ impl Engine {
         }
     }
 
-    /// Looked at whenever it has nothing else to do.
+    /// Marks the supervisor as ready once no child keeps it from being ready. Called whenever the supervisor
+    /// is idle.
     pub(crate) fn check_ready(&mut self, n: NodeIx) {
         let node = &mut self.nodes[n];
         if node.ready || node.is_ending() {
@@ -95,10 +101,11 @@ impl Engine {
         }
     }
 
-    /// Everything below stops in reverse order, then the supervisor ends with `reason`. Overtakes whatever it is doing.
+    /// Stops all children in reverse order, after which the supervisor exits with `reason`. Interrupts the
+    /// current operation.
     pub(crate) fn end_node(&mut self, n: NodeIx, reason: Reason) {
         match self.nodes[n].phase {
-            // It has no children yet: it ends as soon as it is open.
+            // A supervisor that is still opening has no children, and exits as soon as it is open.
             Phase::Opening | Phase::Ending(_) | Phase::Gone => return,
             Phase::Boot | Phase::Run => {}
         }
@@ -115,7 +122,7 @@ impl Engine {
         self.wind_down(n, reason);
     }
 
-    /// It is ending: what does not run stays down, the rest stops.
+    /// Stops the running children of an ending supervisor, and cancels the pending starts of the others.
     pub(crate) fn wind_down(&mut self, n: NodeIx, reason: Reason) {
         for c in self.list_children(n) {
             if !self.child[c].st.is_live() && self.child[c].st != ChildStatus::Parked {
@@ -132,7 +139,7 @@ impl Engine {
         self.wake(n);
     }
 
-    /// Nothing of it runs: the record goes, and the parent hears of it.
+    /// Frees a supervisor whose children are all down, and reports its exit to the parent.
     pub(crate) fn node_ended(&mut self, n: NodeIx, reason: Reason) {
         for (reason, count) in std::mem::take(&mut self.nodes[n].improper) {
             if let Some(c) = self.nodes[n].child {
@@ -181,8 +188,8 @@ impl Engine {
         sup.retry_after.map(|after| self.now + after)
     }
 
-    /// A supervisor was killed from outside: its parent sees the end at once, its children get no orderly shutdown.
-    /// Only tests can do that; there are no supervisor processes.
+    /// Handles a supervisor that was killed. Its parent sees the exit at once, and its children get no
+    /// graceful shutdown. Only tests can cause this, because supervisors are not processes.
     pub(crate) fn node_killed(&mut self, c: ChildIx) {
         let Some(n) = self.child[c].sub.take() else { return };
         let node = &mut self.nodes[n];

@@ -1,12 +1,16 @@
-//! Order by list: OTP's discipline. One operation at a time, one child at a time.
+//! Listed order, as in OTP: one operation at a time, and one child at a time.
 //!
-//! Every operation, from the initial start to `terminate_child`, is one value: *stop these in reverse, start those in
-//! order, then do this*. While something is between start and *started*, or is stopping, the mailbox is closed. While
-//! only readiness is awaited it is open, and what is decided then is merged into the operation: the new group's
-//! running members stop, then the new group and what was still to be started starts, and what the old one was for
-//! still holds. An operation waits for readiness only if it has another child to start.
+//! Every operation, from the initial start to `terminate_child`, is an [`Op`]: stop some children in reverse
+//! order, start some in order, and then perform a final action.
 //!
-//! A pool (`simple_one_for_one`) is listed too; at its end all instances are asked at once.
+//! * While a child is being executed or is stopping, the mailbox is closed.
+//! * While the operation only waits for readiness, the mailbox is open, and a new decision is merged into the
+//!   operation. The running members of the new restart group stop, and then that group starts together with
+//!   the children that were still to be started. The final action is kept.
+//! * An operation waits for readiness only if it has another child to start.
+//!
+//! A pool (`simple_one_for_one`) also uses listed order, but when it stops, all instances are asked to stop
+//! at once.
 
 use crate::apply::{ApplyToken, Swap};
 use crate::child::{ChildIx, ChildStatus, Want};
@@ -16,7 +20,7 @@ use crate::node::{Msg, NodeIx, WaitOf};
 use crate::spec::Strategy;
 use crate::{Engine, Reason, Reply};
 
-/// Children, taken from the end; a single one needs no allocation.
+/// A stack of children that needs no allocation for a single element.
 #[derive(Debug, Default)]
 pub(crate) struct Slots {
     first: Option<ChildIx>,
@@ -47,7 +51,7 @@ impl Slots {
         self.more.len() + usize::from(self.first.is_some())
     }
 
-    /// Whether it is among them; `seq` is the order in which, or against which, they stand.
+    /// Returns whether `c` is on the stack. The stack must be sorted by `seq`, in either direction.
     pub fn contains(&self, c: ChildIx, seq: impl Fn(ChildIx) -> u32) -> bool {
         let ascends = match (self.first, self.more.last()) {
             (Some(first), Some(&last)) => seq(first) < seq(last),
@@ -72,46 +76,47 @@ impl FromIterator<ChildIx> for Slots {
     }
 }
 
-/// Stop these, start those, then.
+/// An operation of a supervisor: stop some children, start some, and then perform a final action.
 #[derive(Debug, Default)]
 pub(crate) struct Op {
-    /// In start order: the last one stops first.
+    /// The children to stop, in start order. The last one stops first.
     pub stop: Slots,
-    /// In reverse start order: the last one starts first.
+    /// The children to start, in reverse start order. The last one starts first.
     pub start: Slots,
     pub then: Then,
     pub incident: Incident,
-    /// Between stop and start: the plans change places.
+    /// A swap of plans to carry out between the stops and the starts.
     pub swap: Option<Box<Swap>>,
-    /// The apply it is part of.
+    /// The apply that this operation is part of.
     pub token: Option<ApplyToken>,
 }
 
+/// What a supervisor does when its operation has finished.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Then {
-    /// Nothing more: the initial start, a restart, a request.
+    /// The supervisor keeps running, as after the initial start, a restart or a request.
     #[default]
     Rest,
-    /// The supervisor ends.
+    /// The supervisor exits with this reason.
     Die(Reason),
 }
 
 impl Op {
-    /// Takes a child out of what is still to be done.
+    /// Removes a child from the pending stops and starts.
     pub fn forget(&mut self, c: ChildIx) {
         self.stop = self.stop.iter().filter(|&x| x != c).collect();
         self.start = self.start.iter().filter(|&x| x != c).collect();
     }
 }
 
-/// Where a supervisor stands.
+/// What a supervisor is waiting for after it has advanced as far as it can.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Waits for an outcome and takes no message.
+    /// It waits for an outcome and handles no messages.
     Closed,
-    /// Waits for readiness only.
+    /// It only waits for readiness, and handles urgent messages.
     Open,
-    /// Nothing to do.
+    /// It has nothing to do.
     Idle,
 }
 
@@ -121,14 +126,15 @@ impl Engine {
         self.begin(n, Op { start, incident: self.cause, ..Op::default() });
     }
 
-    /// Who has to stop or start is saved.
+    /// Marks the children of an operation as changed, because pending stops and starts are part of the saved
+    /// state.
     fn touch_all(&mut self, op: &Op) {
         for c in op.stop.iter().chain(op.start.iter()) {
             self.touch(c);
         }
     }
 
-    /// Carries the operation on as far as it goes.
+    /// Advances the current operation as far as possible.
     pub(crate) fn step(&mut self, n: NodeIx) -> Step {
         loop {
             let Some(op) = &self.nodes[n].op else { return Step::Idle };
@@ -175,7 +181,7 @@ impl Engine {
         }
     }
 
-    /// What is held is started at a person's request only.
+    /// Returns whether a child may start. A held child starts only at an operator's request.
     pub(crate) fn may_start(&self, c: ChildIx) -> bool {
         !self.is_held(c) || self.is_wanted_by_hand(c)
     }
@@ -227,7 +233,7 @@ impl Engine {
         self.begin(n, Op { stop: Slots::one(c), incident: self.cause, ..Op::default() });
     }
 
-    /// Who restarts with `c`, `c` among them, in start order.
+    /// Returns the restart group of `c`, including `c`, in start order.
     pub(crate) fn group_listed(&self, n: NodeIx, c: ChildIx) -> Vec<ChildIx> {
         let seq = self.child[c].seq;
         match self.nodes[n].sup.strategy {
@@ -243,7 +249,8 @@ impl Engine {
         }
     }
 
-    /// The group of `c` stops and, unless that waits for a back-off, starts again.
+    /// Stops the restart group of `c` and, if `now` is true, starts it again. Otherwise the start waits for a
+    /// backoff.
     pub(crate) fn restart_group_listed(&mut self, n: NodeIx, c: ChildIx, group: &[ChildIx], now: bool) {
         let mut stop = Slots::default();
         let mut start = Vec::new();
@@ -269,7 +276,7 @@ impl Engine {
         self.begin(n, Op { stop, start, incident: self.cause, ..Op::default() });
     }
 
-    /// As above for a group of one that is down: nothing is allocated.
+    /// Restarts a single child that is down. This is a fast path that does not allocate.
     pub(crate) fn restart_alone(&mut self, n: NodeIx, c: ChildIx) {
         if self.child[c].st != ChildStatus::Waiting {
             self.disarm(c);
@@ -279,7 +286,7 @@ impl Engine {
         self.bring_up_listed(n, c);
     }
 
-    /// The operation is replaced by stopping everything.
+    /// Replaces the current operation with one that stops all children and then exits with `reason`.
     pub(crate) fn stop_all(&mut self, n: NodeIx, reason: Reason) {
         let stop: Slots = self.children(n).filter(|&c| self.child[c].st.is_live()).collect();
         if self.nodes[n].sup.is_pool() {
@@ -296,20 +303,21 @@ impl Engine {
         }
     }
 
-    /// `c` is what the operation waits for.
+    /// Returns whether the current operation is waiting for `c` to start.
     pub(crate) fn is_in_flight(&self, c: ChildIx) -> bool {
         self.node_of(c).op.as_ref().is_some_and(|op| op.stop.len() == 0 && op.start.last() == Some(c))
     }
 
-    /// A start failed: what the rest of the operation becomes.
+    /// Removes the starts that must not proceed from the current operation, after the start of `c` has
+    /// failed.
     pub(crate) fn shorten(&mut self, n: NodeIx, c: ChildIx) {
         let node = &mut self.nodes[n];
         let Some(op) = &mut node.op else { return };
         if matches!(node.sup.strategy, Strategy::OneForOne | Strategy::SimpleOneForOne) {
             op.forget(c);
         } else {
-            // Those behind wait for the retry, which is the restart of the whole group; a person's start goes on, and so
-            // does what another plan put in front of the one that failed.
+            // Later children wait for the retry, which restarts the whole group. Requested starts continue,
+            // and so do starts that an apply has moved in front of the failed child.
             let goes_on = |x: &ChildIx| {
                 node.waiters.iter().any(|w| w.child == *x) || self.child[*x].st == ChildStatus::Starting
             };
@@ -345,20 +353,21 @@ impl Engine {
         true
     }
 
-    /// A hold was released: starts what would be up.
+    /// Begins an operation that starts these children in order.
     pub(crate) fn released_listed(&mut self, n: NodeIx, children: Vec<ChildIx>) {
         let start = children.into_iter().rev().collect();
         self.begin(n, Op { start, incident: self.cause, ..Op::default() });
     }
 
-    /// The message to try again goes to the end of the supervisor's own mailbox, so that others get their turn.
+    /// Queues a retry of a failed start at the end of the supervisor's mailbox, so that other messages are
+    /// handled first.
     pub(crate) fn try_again(&mut self, c: ChildIx) {
         self.set(c, ChildStatus::Pending { until: None });
         let (n, path) = (self.child[c].node, self.child[c].path);
         self.post(n, Msg::Retry(path));
     }
 
-    /// A sibling stops or starts because of `c`.
+    /// Records that the sibling `x` restarts because of `c`.
     pub(crate) fn drag_along(&mut self, x: ChildIx, c: ChildIx) {
         self.child[x].incident = self.cause;
         let with = self.child[c].path;

@@ -1,17 +1,20 @@
-//! Supervisors: one record per incarnation, with a mailbox of its own.
+//! Supervisor records, one per incarnation, each with its own mailbox.
 //!
-//! A supervisor takes its messages in arrival order. By list it carries out one operation at a time ([`crate::listed`])
-//! and its mailbox is closed meanwhile, but for a start that only waits for readiness; by dependencies its mailbox is
-//! always open ([`crate::dependencies`]). Outcomes of children are not messages: they change the child at once, and the
-//! supervisor is woken to see what follows. An end by itself is both: the child is `Ended` at once, and a message tells
-//! when its turn to be looked at has come.
+//! A supervisor handles its messages in arrival order. In listed order ([`crate::listed`]) it carries out one
+//! operation at a time, and its mailbox is closed unless that operation only waits for readiness. In
+//! dependency order ([`crate::dependencies`]) the mailbox is always open.
+//!
+//! The outcomes of children are not messages: they change the child at once and wake the supervisor. An
+//! unrequested exit is both. The child becomes `Ended` at once, and a message determines when the supervisor
+//! handles the exit.
 //!
 //! ```text
-//!  Opening ─► Boot ─► Run ─► Ending(reason) ─► Gone
-//!                └──────────────▲
+//!  Opening ─► Starting ─► Running ─► Ending(reason) ─► Gone
+//!                 └─────────────────────▲
 //! ```
 //!
-//! A new incarnation is a new record. Children added at run time, counters and messages of the old one vanish with it.
+//! A restart creates a new record. The old incarnation's dynamically added children, counters and messages
+//! are lost.
 
 use crate::apply::{Part, Swap};
 use crate::child::{ChildIx, ChildStatus, NOBODY};
@@ -30,6 +33,7 @@ use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The index of a [`Node`] in [`Nodes`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct NodeIx(pub u32);
 
@@ -38,29 +42,29 @@ pub(crate) const FOREST_NODE: NodeIx = NodeIx(0);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// Its subtree is being opened; it has no children yet.
+    /// The supervisor is being opened and has no children yet.
     Opening,
-    /// The initial start.
+    /// The initial start is in progress.
     Boot,
     Run,
     Ending(Reason),
     Gone,
 }
 
-/// What waits in a mailbox.
+/// A message in a supervisor's mailbox.
 #[derive(Debug)]
 pub(crate) enum Msg {
-    /// A child ended by itself.
+    /// A child exited without being asked to.
     End(ChildIx, Gen),
-    /// Its health check failed.
+    /// A child failed its health check.
     Sick(ChildIx, Gen),
-    /// Try again: a restart failed.
+    /// A failed restart is to be retried.
     Retry(PathId),
-    /// A back-off or a parking is over.
+    /// A child's backoff or parking time has elapsed.
     Go(ChildIx, Gen),
     /// A hold was released.
     Release,
-    /// Another plan.
+    /// A new plan is to be applied.
     Apply(Box<Part>),
     Request(Box<Request>),
 }
@@ -68,22 +72,23 @@ pub(crate) enum Msg {
 #[derive(Debug)]
 pub(crate) struct Request {
     pub id: ReqId,
-    /// The supervisor, or for the verbs of a person whom they are about.
+    /// The supervisor for OTP's API, or the target of an operator command.
     pub to: PathId,
     pub verb: Verb,
     pub incident: Incident,
-    /// Number of the instance asked for.
+    /// For `StartInstance`, the number of the new instance.
     pub instance: u32,
 }
 
-/// A request whose answer is that of several children: the last one's, or the first error.
+/// A request that several children answer. The combined reply is the first error, or else the last reply.
 #[derive(Debug)]
 pub(crate) struct Shared {
+    /// The number of replies that are still outstanding.
     pub left: usize,
     pub error: Option<Reply>,
 }
 
-/// Somebody waits for what becomes of a child.
+/// A request whose reply depends on a child starting or stopping.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Waiter {
     pub child: ChildIx,
@@ -91,36 +96,42 @@ pub(crate) struct Waiter {
     pub of: WaitOf,
 }
 
+/// What a [`Waiter`] is waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WaitOf {
-    /// `start_child`: a failure forgets the child.
+    /// The start requested by `start_child`. On failure the child is dropped.
     Add,
-    /// `restart_child`: a failure leaves it down.
+    /// The start requested by `restart_child`. On failure the child stays down.
     Back,
-    /// A person's start: a failure is tried again.
+    /// A start requested by an operator. On failure the start is retried.
     Start,
-    /// Down.
+    /// The child being down.
     Gone,
 }
 
-/// The time for a whole subtree to stop.
+/// The deadline by which a whole subtree must have stopped.
 #[derive(Clone, Debug)]
 pub(crate) struct Deadline {
     pub end: Time,
+    /// The total time allowed.
     pub whole: Duration,
-    /// By list: shutdown times of all that still have to stop.
+    /// In listed order, the sum of the shutdown times of all children that still have to stop.
     pub left: Duration,
-    /// By dependencies: for each child, of the longest chain through those that stop after it.
+    /// In dependency order, for each child, the longest sum of shutdown times along a chain from that child
+    /// through those that stop after it.
     pub chains: HashMap<ChildIx, Duration>,
 }
 
+/// One incarnation of a supervisor. It has nothing to do with the nodes of a cluster.
 #[derive(Debug)]
 pub(crate) struct Node {
-    /// Its record as a child; `None`: the forest, or a supervisor that was killed and whose children still end.
+    /// This supervisor's record as a child of its parent. `None` for the forest, and for a killed supervisor
+    /// whose children are still stopping.
     pub child: Option<ChildIx>,
     pub path: PathId,
     pub sup: Arc<SupervisorSpec>,
     pub phase: Phase,
+    /// The first child in start order. The children form a doubly linked list.
     pub first: ChildIx,
     pub last: ChildIx,
     pub len: u32,
@@ -128,30 +139,34 @@ pub(crate) struct Node {
     pub mail: VecDeque<Msg>,
     pub op: Option<Op>,
     pub suspended: bool,
+    /// The supervisor is in the engine's run queue.
     pub queued: bool,
     pub window: Window,
+    /// The number of live children.
     pub live: u32,
     pub live_significant: u32,
+    /// The number of children that keep the supervisor from being ready.
     pub unready: u32,
     pub ready: bool,
     pub waiters: Vec<Waiter>,
-    /// Who asked it to end by itself.
+    /// The `StopSelf` requests to answer when the supervisor has exited.
     pub stoppers: Vec<ReqId>,
     pub deadline: Option<Deadline>,
-    /// It gave up.
+    /// The `exhausted` policy to apply, if the supervisor has given up.
     pub gave_up: Option<Exhausted>,
-    /// Because of this child.
+    /// The child whose failure made the supervisor give up or fail to start.
     pub culprit: Option<ChildIx>,
-    /// Improper ends of instances at its end.
+    /// For a stopping pool, how many instances exited with each unexpected reason.
     pub improper: Vec<(Reason, u32)>,
-    /// By dependencies: children whose state changed.
+    /// In dependency order, the children whose state has changed.
     pub changed: Vec<ChildIx>,
-    /// By dependencies: children that could start but for a sibling that must stop first.
+    /// In dependency order, the children that could start but must wait for a sibling to stop.
     pub barred: Vec<ChildIx>,
+    /// In dependency order, the number of children that are marked to stop.
     pub marked: u32,
-    /// By dependencies: another plan, once what it stops is down.
+    /// In dependency order, a new plan that takes effect once the children it stops are down.
     pub swap: Option<Box<Swap>>,
-    /// Another plan for pools, instance by instance.
+    /// The rolling restart in progress.
     pub roll: Option<Box<Roll>>,
 }
 
@@ -197,26 +212,26 @@ impl Node {
         matches!(self.phase, Phase::Ending(_) | Phase::Gone)
     }
 
-    /// A child has changed.
+    /// Notes that a child has changed, so that the dependency rules are evaluated for it.
     pub fn notice(&mut self, c: ChildIx) {
         if self.by_dependencies() {
             self.changed.push(c);
         }
     }
 
-    /// There is something to see besides the mailbox.
+    /// Returns whether the supervisor has work to do besides its mailbox.
     pub fn wants_to_look(&self) -> bool {
         self.op.is_some() || !self.changed.is_empty() || !self.ready || self.roll.is_some()
     }
 
-    /// A child is dropped.
+    /// Removes a dropped child from the work lists.
     pub fn forget(&mut self, c: ChildIx) {
         self.changed.retain(|&x| x != c);
         self.barred.retain(|&x| x != c);
     }
 }
 
-/// Records and a list of free ones.
+/// An arena of supervisor records with a free list.
 #[derive(Debug)]
 pub(crate) struct Nodes {
     all: Vec<Node>,
@@ -273,7 +288,7 @@ impl Engine {
         self.wake(n);
     }
 
-    /// Lets every woken supervisor go on until all of them wait.
+    /// Runs all woken supervisors until each of them has to wait.
     pub(crate) fn run_all(&mut self) {
         while let Some(n) = self.runnable.pop_front() {
             self.run(n);
@@ -311,12 +326,13 @@ impl Engine {
         }
     }
 
-    /// While only readiness is awaited, requests stay in the queue and everything else is taken.
+    /// Takes the next message that may be handled while the operation waits for readiness. Releases, and
+    /// requests other than stops, stay queued.
     fn take_open_message(&mut self, n: NodeIx) -> Option<Msg> {
         let mail = &mut self.nodes[n].mail;
         let i = mail.iter().position(|msg| match msg {
             Msg::End(..) | Msg::Sick(..) | Msg::Retry(_) | Msg::Go(..) => true,
-            // What is not ready may never be, and the next plan may be what mends it.
+            // The child may never become ready, and the new plan may be the fix.
             Msg::Apply(_) => true,
             Msg::Release => false,
             Msg::Request(request) => {
@@ -374,7 +390,7 @@ impl Engine {
         self.child[c].generation == generation
     }
 
-    /// The supervisor at a path, if one runs there.
+    /// Returns the supervisor that is running at a path, if any.
     pub(crate) fn node_at(&self, path: PathId) -> Option<NodeIx> {
         if path == FOREST {
             return Some(FOREST_NODE);
@@ -397,7 +413,7 @@ impl Engine {
         self.effects.push(Effect::Reply { id, reply });
     }
 
-    /// Answers those who wait for this child; `of` tells whom.
+    /// Replies to the requests that wait for this child and whose kind matches `filter`.
     pub(crate) fn answer(&mut self, c: ChildIx, of: impl Fn(WaitOf) -> bool, reply: Reply) {
         let n = self.child[c].node;
         if self.nodes[n].waiters.is_empty() {
@@ -417,8 +433,8 @@ impl Engine {
     }
 }
 
-/// Events name a generation; this is who has it.
 impl Engine {
+    /// Returns the child whose current generation the event names.
     pub(crate) fn child_of(&self, event: &Event) -> Option<ChildIx> {
         match event {
             Event::Started { generation }

@@ -1,8 +1,8 @@
-//! Outcomes: what a start, a child and a supervisor report back, in any order and at any moment.
+//! Handles the outcomes that children report, which may arrive in any order and at any time.
 //!
-//! Two outcomes of a start: *started* (the program runs; OTP's start function returned) and *ready*. A child that ends
-//! between the two has failed to start, a one-shot has done its work. An outcome that does not fit the state of its
-//! generation is dropped.
+//! A start has two outcomes: *started* (the program is running; in OTP, the start function returned) and
+//! *ready*. A child that exits between the two has failed to start, unless it is a one-shot that succeeded.
+//! An outcome that does not fit the state of its generation is ignored.
 
 use crate::child::{ChildIx, ChildStatus, Stop, Want};
 use crate::effect::{Effect, ErrorKind};
@@ -17,11 +17,11 @@ use crate::timers::Alarm;
 use crate::{Engine, Reason, Reply};
 use std::time::Duration;
 
-/// How the ends of a worker are read that says nothing about them.
+/// The exit status rules for a worker that configures none.
 static PLAIN: Ends = Ends { success: Vec::new(), prevent: Vec::new(), force: Vec::new(), stop_signal: 0 };
 
 impl Engine {
-    /// A start attempt goes out.
+    /// Begins a start attempt with a new generation.
     pub(crate) fn start(&mut self, c: ChildIx) {
         self.disarm(c);
         if self.begin_trial(c) {
@@ -65,7 +65,7 @@ impl Engine {
         }
     }
 
-    /// How long it may take until it is ready, or done.
+    /// Sets the timer within which a worker must become ready or, if it is a one-shot, finish.
     pub(crate) fn limit_start(&mut self, c: ChildIx) {
         let Some(worker) = self.child[c].worker() else { return };
         let limit =
@@ -94,7 +94,8 @@ impl Engine {
         }
     }
 
-    /// A worker was executed; `first`: that has not been recorded yet.
+    /// Continues the start of a worker whose program was executed. `first` is true if that has not been
+    /// recorded yet.
     pub(crate) fn has_started(&mut self, c: ChildIx, first: bool) {
         if first {
             self.fact(c, What::Started);
@@ -134,7 +135,7 @@ impl Engine {
         }
     }
 
-    /// A latch per generation: nothing but an end takes it back.
+    /// Marks a child as ready. It stays ready until this generation stops or exits.
     pub(crate) fn became_ready(&mut self, c: ChildIx) {
         self.child[c].at = self.now;
         self.set(c, ChildStatus::Up { ready: true });
@@ -142,7 +143,7 @@ impl Engine {
         self.answer(c, |of| of != WaitOf::Gone, Reply::Ok);
     }
 
-    /// OTP's `ignore`.
+    /// Handles a child that declined to start (OTP's `ignore`).
     pub(crate) fn declined(&mut self, c: ChildIx) {
         self.generations.remove(&self.child[c].generation);
         self.forget_unopened(c);
@@ -154,7 +155,8 @@ impl Engine {
         }
     }
 
-    /// Did its work, or declined to do it. No process and not an error: the specification stays.
+    /// Finishes a start that leaves no process and is not an error: a one-shot succeeded, the child declined,
+    /// or an operator cancelled the start (`by_hand`). The specification is kept.
     fn done(&mut self, c: ChildIx, reply: Reply, by_hand: bool) {
         self.disarm(c);
         if by_hand {
@@ -203,7 +205,7 @@ impl Engine {
         }
     }
 
-    /// A supervisor that did not even open has a record nobody knows of.
+    /// Frees the record of a supervisor that was never opened.
     fn forget_unopened(&mut self, c: ChildIx) {
         let Some(n) = self.child[c].sub.filter(|&n| self.nodes[n].phase == Phase::Opening) else { return };
         self.child[c].sub = None;
@@ -217,7 +219,8 @@ impl Engine {
         self.nodes.free(n);
     }
 
-    /// The start of `c` failed and nothing of it runs: who waited decides what follows.
+    /// Handles a failed start after all of its processes are gone. What follows depends on who requested the
+    /// start.
     pub(crate) fn start_failed(&mut self, c: ChildIx, why: FailedStart) {
         let n = self.child[c].node;
         self.disarm(c);
@@ -251,6 +254,8 @@ impl Engine {
         self.wake(n);
     }
 
+    /// Applies the supervisor's policy to a failed start: park the child, fail the supervisor, drop the
+    /// child, or retry.
     fn start_failed_in_operation(&mut self, c: ChildIx) {
         let n = self.child[c].node;
         if self.is_unproven(c) && !self.is_held(c) {
@@ -280,8 +285,9 @@ impl Engine {
         }
     }
 
-    /// A step that failed, or something that others are after, is not forgotten when it is not tried again: those others
-    /// would start as if it had been ready. OTP has neither.
+    /// Returns whether a failed child that is not retried must be parked instead of dropped. If a one-shot or
+    /// a dependency were dropped, the siblings that wait for it would start as if it had succeeded. OTP has
+    /// neither.
     fn holds_others(&self, c: ChildIx) -> bool {
         let child = &self.child[c];
         let node = self.node_of(c);
@@ -295,12 +301,13 @@ impl Engine {
             && (child.worker().is_some_and(|w| w.oneshot) || is_waited_for || is_first_of_group)
     }
 
-    /// Its supervisor is not up yet, and it has not been.
+    /// Returns whether the supervisor is in its initial start and `c` has not been ready yet.
     fn is_initial(&self, c: ChildIx) -> bool {
         self.node_of(c).phase == Phase::Boot && !self.child[c].was_ready
     }
 
-    /// A process or task, or with `parks` a supervisor that gave up, is gone.
+    /// Handles the exit of a process, task or supervisor. `parks` is set for a supervisor that gave up and is
+    /// to be parked, and contains its retry time.
     pub(crate) fn child_ended(&mut self, c: ChildIx, exit: Exit, parks: Option<Option<Time>>) {
         let st = self.child[c].st;
         let n = self.child[c].node;
@@ -388,14 +395,15 @@ impl Engine {
         }
     }
 
-    /// Was asked to stop, and has: the discipline judges it when its turn comes.
+    /// Records that a child has stopped as requested, and wakes its supervisor to continue.
     pub(crate) fn child_down(&mut self, c: ChildIx, reason: Reason) {
         self.set(c, ChildStatus::Ended { reason, early: false });
         let n = self.child[c].node;
         self.wake(n);
     }
 
-    /// *Not ready in time*: it is never left running. One that is going to be stopped anyway is asked in its turn.
+    /// Stops a child that was not ready in time. A child that is about to be stopped anyway is left to be
+    /// stopped in its turn.
     pub(crate) fn too_late(&mut self, c: ChildIx) {
         let node = self.node_of(c);
         let goes = node.is_ending()
@@ -407,7 +415,8 @@ impl Engine {
         }
     }
 
-    /// A health check failed: the supervisor looks at it in its turn, once.
+    /// Records a failed health check and queues it for the supervisor, unless this generation is already
+    /// known to be unhealthy.
     pub(crate) fn reported_sick(&mut self, c: ChildIx) {
         let child = &self.child[c];
         if matches!(child.st, ChildStatus::Up { .. }) && child.worker().is_some() && !child.is_sick() {
@@ -418,7 +427,7 @@ impl Engine {
         }
     }
 
-    /// Up without a break for `reset_after`: the back-off begins anew.
+    /// Resets the backoff of a child that has been ready for `reset_after` without interruption.
     fn rest_if_quiet(&mut self, c: ChildIx) {
         let child = &mut self.child[c];
         if let Some(backoff) = &child.item.backoff

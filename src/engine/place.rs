@@ -1,8 +1,8 @@
-//! Places: one record per path of the forest, which outlives the incarnations of what runs there.
+//! The path table: one record per path, which outlives restarts of the supervisors above it.
 //!
-//! What a person decided (`hold`, `stop`), what is parked, how often something was restarted, whether it was ever
-//! started: all of that belongs to the path and not to the child record of one incarnation. Places of planned children
-//! stay for ever; places of children added at run time go with them, at the next call of `handle`.
+//! Operator overrides (`hold`, `stop`), parking, restart counts and whether a child was ever started belong
+//! to the path, not to the child record of one incarnation. Records of planned paths are kept. The record of
+//! a dynamically added child is freed with that child, at the next call of `handle`.
 
 use crate::child::ChildIx;
 use crate::event::{Exit, Gen, PathId, Reason};
@@ -16,55 +16,58 @@ use std::sync::Arc;
 /// The forest itself: the parent of every tree.
 pub(crate) const FOREST: PathId = PathId(0);
 
+/// The state of one path.
 #[derive(Debug)]
 pub(crate) struct Place {
     pub parent: PathId,
     pub name: Arc<str>,
-    /// Places below.
+    /// The paths directly below this one, by name.
     pub below: Option<Box<Names>>,
-    /// The current incarnation.
+    /// The child that currently exists at this path.
     pub child: Option<ChildIx>,
-    /// Goes when its child goes.
+    /// The path is not in the plan, so its record is freed when its child is dropped.
     pub dynamic: bool,
     pub dirty: bool,
-    /// Of a pool: instances ever asked for.
+    /// For a pool, the number of instances requested so far.
     pub instances: u32,
-    /// Where its specification was last seen among those of its supervisor: where to look for it first.
+    /// The last known index of this child in its supervisor's specification. Used as a hint for lookups.
     pub nth: u32,
-    /// What is remembered of it while nobody is there; the child there has it otherwise. `None`: nothing yet.
+    /// The history of the path while no child exists there; otherwise the child record has it. `None` if
+    /// there is no history yet.
     past: Option<Box<Past>>,
     pub sticky: Option<Box<Sticky>>,
 }
 
-/// Boxed where it is used: most places are leaves.
+/// The paths below a path, by name. It is boxed because most paths are leaves.
 type Names = HashMap<Arc<str>, PathId>;
 
-/// What outlives an incarnation.
+/// The history of a path, which survives restarts of its supervisor.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Past {
-    /// The last one.
+    /// The latest generation.
     pub generation: Gen,
-    /// In its state since.
+    /// When the child entered its current state.
     pub since: Time,
     pub exit: Option<Exit>,
     pub reason: Option<Reason>,
     pub restarts: u32,
-    /// Restarts since it was last quiet: its back-off goes on when its supervisor is restarted.
+    /// The number of restarts since the backoff was last reset. The backoff continues when the supervisor is
+    /// restarted.
     pub tries: u32,
-    /// Was started in this run of the tree.
+    /// The child has been started in this run of the tree.
     pub started: bool,
     /// Whether an apply has started it recently, or is about to.
     pub trial: Trial,
 }
 
-/// What sticks to a path, whatever happens above it.
+/// Operator overrides and parking. They stay with a path whatever happens to the supervisors above it.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Sticky {
-    /// `hold`.
+    /// The hold set by `hold`.
     pub hold: Option<Hold>,
-    /// `stop`: down until `start`.
+    /// The path was stopped with `stop`, and stays down until `start`.
     pub stopped: bool,
-    /// Parked, until a person or that time.
+    /// `Some` if the path is parked, with the retry time if there is one.
     pub parked: Option<Option<Time>>,
 }
 
@@ -72,10 +75,11 @@ pub(crate) struct Sticky {
 pub(crate) struct Places {
     places: Vec<Place>,
     free: Vec<PathId>,
-    /// Vanished in this call of `handle`.
+    /// Paths that were removed in this call of `handle`, to be freed in the next.
     vanished: Vec<PathId>,
     dirty: Vec<PathId>,
-    /// How many paths are held or stopped by a person: zero spares the walk up.
+    /// The number of paths that an operator has held or stopped. If it is zero, `is_held` need not check any
+    /// ancestors.
     pub holds: u32,
 }
 
@@ -110,7 +114,7 @@ impl Place {
         self.past = Some(Box::new(past));
     }
 
-    /// The one who comes here has it from now on.
+    /// Takes the history, to hand it to a new child at this path.
     pub fn take_past(&mut self) -> Past {
         self.past.take().map(|past| *past).unwrap_or_default()
     }
@@ -133,7 +137,7 @@ impl Place {
 }
 
 impl Places {
-    /// The place of `name` below `parent`, made if need be.
+    /// Returns the ID of `name` below `parent`, and creates its record if necessary.
     pub fn intern(&mut self, parent: PathId, name: &Arc<str>, dynamic: bool) -> PathId {
         if let Some(id) = self.below(parent, name) {
             self.vanished.retain(|&v| v != id);
@@ -158,12 +162,12 @@ impl Places {
         self[parent].below.as_ref()?.get(name).copied()
     }
 
-    /// The place of a full path.
+    /// Looks up the ID of a full path.
     pub fn find(&self, path: &str) -> Option<PathId> {
         path.split('/').try_fold(FOREST, |at, name| self.below(at, name))
     }
 
-    /// The full path.
+    /// Returns the full path as text.
     pub fn spell(&self, id: PathId) -> String {
         let mut names = Vec::new();
         let mut at = id;
@@ -180,7 +184,7 @@ impl Places {
         self.places.get(id.0 as usize).is_some_and(|place| !place.name.is_empty())
     }
 
-    /// Restarts are suspended here, by a person's word about this path or one above.
+    /// Returns whether an operator has held or stopped this path or one above it.
     pub fn is_held(&self, id: PathId) -> bool {
         if self.holds == 0 {
             return false;
@@ -197,7 +201,7 @@ impl Places {
         }
     }
 
-    /// Stopped by a person or parked, there or above.
+    /// Returns whether this path or one above it is parked or was stopped by an operator.
     pub fn is_kept_down(&self, id: PathId) -> bool {
         let mut at = id;
         while at != FOREST && !self[at].is_stopped() && self[at].parked().is_none() {
@@ -206,7 +210,7 @@ impl Places {
         at != FOREST
     }
 
-    /// The only way to change what sticks; keeps the count of held paths.
+    /// Changes the [`StickyState`] of a path. All changes must go through here, because it maintains `holds`.
     pub fn stick(&mut self, id: PathId, change: impl FnOnce(&mut Sticky)) {
         let before = self[id].is_held_itself();
         let mut sticky = self[id].sticky.take().unwrap_or_default();
@@ -217,7 +221,7 @@ impl Places {
         self.touch(id);
     }
 
-    /// Its row may have changed.
+    /// Notes that the row of a path may have changed.
     pub fn touch(&mut self, id: PathId) {
         if !self[id].dirty {
             self[id].dirty = true;
@@ -225,14 +229,15 @@ impl Places {
         }
     }
 
-    /// One row that may have changed, and who is there.
+    /// Takes one path whose row may have changed, together with its current child.
     pub fn pop_dirty(&mut self) -> Option<(PathId, Option<ChildIx>)> {
         let id = self.dirty.pop()?;
         self[id].dirty = false;
         Some((id, self[id].child))
     }
 
-    /// The child is gone and leaves its past; the place follows unless it was planned or something sticks to it.
+    /// Detaches a dropped child from its path and keeps its history. The record is scheduled to be freed
+    /// unless the path is planned or has sticky state.
     pub fn vacate(&mut self, id: PathId, child: ChildIx, past: Past) {
         if self[id].child != Some(child) {
             return;
@@ -245,13 +250,13 @@ impl Places {
         }
     }
 
-    /// Goes at the next call, unless somebody comes.
+    /// Schedules a record to be freed at the next call of `handle`, unless a child is added there first.
     pub fn vanish(&mut self, id: PathId) {
         self.touch(id);
         self.vanished.push(id);
     }
 
-    /// The places directly below.
+    /// Returns the paths directly below `id`.
     pub fn all_below(&self, id: PathId) -> Vec<PathId> {
         let mut below: Vec<PathId> =
             self[id].below.iter().flat_map(|names| names.values().copied()).collect();
@@ -259,7 +264,7 @@ impl Places {
         below
     }
 
-    /// `id` is `above` or somewhere below it.
+    /// Returns whether `id` is `above` or one of its descendants.
     pub fn is_below(&self, id: PathId, above: PathId) -> bool {
         let mut at = id;
         while at != above && at != FOREST {
@@ -268,12 +273,12 @@ impl Places {
         at == above
     }
 
-    /// All places, also free ones, which are empty.
+    /// Returns all records, including the free ones, which are empty.
     pub fn iter(&self) -> impl Iterator<Item = (PathId, &Place)> {
         self.places.iter().enumerate().map(|(i, place)| (PathId(i as u32), place))
     }
 
-    /// Frees what vanished in the last call.
+    /// Frees the records that were removed in the previous call of `handle`.
     pub fn bury(&mut self) {
         for id in std::mem::take(&mut self.vanished) {
             if self[id].child.is_none() && self.contains(id) {

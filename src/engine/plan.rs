@@ -1,7 +1,8 @@
-//! Specifications as the engine keeps them: shared between incarnations, checked once.
+//! The engine's internal form of specifications, which is validated once and shared between incarnations.
 //!
-//! A [`crate::spec::Tree`] comes in by value and is turned into [`SupervisorSpec`]s and [`Item`]s behind `Arc`, so that a new
-//! incarnation of a supervisor copies pointers and nothing else. Siblings that are alike share their [`Terms`].
+//! A [`crate::spec::Tree`] is converted into [`SupervisorSpec`]s and [`ChildSpec`]s behind `Arc`s, so that a
+//! new incarnation of a supervisor copies only pointers. Siblings with equal settings share one
+//! [`SharedSpec`].
 
 use crate::event::Key;
 use crate::spec::{
@@ -17,12 +18,12 @@ use std::time::Duration;
 pub(crate) struct Item {
     pub id: Arc<str>,
     pub after: Vec<Box<str>>,
-    /// Of a worker, what it runs.
+    /// For a worker, the key of the program that it runs.
     pub key: Key,
     pub terms: Arc<Terms>,
 }
 
-/// What others may have too.
+/// The part of a child specification that siblings can have in common.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Terms {
     pub restart: Restart,
@@ -34,7 +35,7 @@ pub(crate) struct Terms {
 
 #[derive(Debug, PartialEq)]
 pub(crate) enum ItemKind {
-    /// Its key is the item's.
+    /// A worker. Its key is stored in the [`ChildSpec`] instead, so that the rest can be shared.
     Worker(spec::Worker),
     Supervisor(Arc<SupervisorSpec>),
 }
@@ -51,9 +52,10 @@ pub(crate) struct SupervisorSpec {
     pub exhausted: Exhausted,
     pub retry_after: Option<Duration>,
     pub manual: bool,
-    /// In start order; of `simple_one_for_one` the one template.
+    /// The children in start order. Under `simple_one_for_one`, this is the single template.
     pub items: Vec<Arc<Item>>,
-    /// No two children with one id, no combination that OTP refuses, every `after` known and without a cycle.
+    /// The ids are unique, OTP accepts all combinations of settings, and `after` names only siblings and has
+    /// no cycle.
     pub valid: bool,
 }
 
@@ -65,10 +67,12 @@ impl Deref for Item {
     }
 }
 
-/// A value is compared with so many different ones before it: what is alike mostly stands near each other.
+/// The number of recent distinct values that [`share`] compares with. Equal values are usually close
+/// together.
 const NEIGHBOURS: usize = 8;
 
-/// One of the `neighbours` that is equal, or else this one, which is a neighbour of the next then.
+/// Returns one of the `neighbours` that equals `value`. If there is none, wraps `value` in a new `Arc` and
+/// adds that to `neighbours`.
 pub fn share<T: PartialEq>(value: T, neighbours: &mut Vec<Arc<T>>) -> Arc<T> {
     if let Some(equal) = neighbours.iter().find(|neighbour| ***neighbour == value) {
         return equal.clone();
@@ -115,7 +119,7 @@ impl Item {
         }
     }
 
-    /// A person starts it.
+    /// Returns whether the child is started only by an operator.
     pub fn is_manual(&self) -> bool {
         match &self.kind {
             ItemKind::Worker(worker) => worker.manual,
@@ -123,7 +127,8 @@ impl Item {
         }
     }
 
-    /// OTP's `bad_combination`: significance needs a supervisor that shuts down by itself and a child that can end.
+    /// Returns false for OTP's `bad_combination`: a significant child must not be permanent, and its
+    /// supervisor must have `auto_shutdown`.
     pub fn fits(&self, auto_shutdown: AutoShutdown) -> bool {
         !self.significant || (self.restart != Restart::Permanent && auto_shutdown != AutoShutdown::Never)
     }
@@ -138,7 +143,7 @@ impl SupervisorSpec {
         let mut neighbours = Vec::new();
         let item = |child| Arc::new(Item::beside(child, &mut neighbours));
         let mut items: Vec<Arc<Item>> = children.into_iter().map(item).collect();
-        // They are collected in place, where forty times as much has been.
+        // `collect` reuses the allocation of `children`, whose elements are about forty times as large.
         items.shrink_to_fit();
         let valid = items.iter().all(|item| item.fits(supervisor.auto_shutdown))
             && ids_are_unique(&items)
@@ -158,12 +163,12 @@ impl SupervisorSpec {
         }
     }
 
-    /// Without children.
+    /// Returns a supervisor without children.
     pub fn empty() -> SupervisorSpec {
         SupervisorSpec::new(spec::Supervisor::default())
     }
 
-    /// Valid, and so is everything below.
+    /// Returns whether this supervisor and all supervisors below it are valid.
     pub fn is_sound(&self) -> bool {
         self.valid && self.items.iter().filter_map(|item| item.supervisor()).all(|sup| sup.is_sound())
     }
@@ -178,7 +183,7 @@ fn ids_are_unique(items: &[Arc<Item>]) -> bool {
     items.iter().all(|item| seen.insert(&item.id))
 }
 
-/// Every `after` names a sibling, and nobody waits for itself.
+/// Returns whether every `after` names a sibling and the dependencies have no cycle.
 fn edges_are_sound(items: &[Arc<Item>]) -> bool {
     if items.iter().all(|item| item.after.is_empty()) {
         return true;

@@ -1,5 +1,7 @@
-//! Requests: OTP's whole supervisor API, answered by the supervisor when their turn comes. Every request is answered
-//! exactly once; one that a supervisor did not get to is answered `noproc` when it ends.
+//! Handles requests, including all of OTP's supervisor API. A supervisor answers requests in mailbox order.
+//!
+//! Every request is answered exactly once. A request that is still queued when its supervisor exits is
+//! answered with `noproc`.
 
 use crate::child::{ChildIx, ChildStatus, Want};
 use crate::effect::{ChildInfo, ChildState, ErrorKind};
@@ -13,8 +15,8 @@ use crate::{Engine, Reason, Reply};
 use std::sync::Arc;
 
 impl Engine {
-    /// A request has arrived: it is put into the mailbox of the supervisor it is for. The verbs of a person leave
-    /// their mark on the path at once.
+    /// Routes a new request to the mailbox of its supervisor. Operator commands are also recorded on their
+    /// path at once.
     pub(crate) fn request(&mut self, id: ReqId, path: &str, verb: Verb) {
         let incident = self.new_incident();
         self.cause = incident;
@@ -61,8 +63,8 @@ impl Engine {
         self.post(n, Msg::Request(Box::new(Request { id, to, verb, incident: self.cause, instance })));
     }
 
-    /// A stop of what is in flight, or still to be started by the current operation, does not wait for its turn: else
-    /// a hanging start could not be cancelled.
+    /// Returns whether a stop of `c` bypasses the mailbox, because the current operation is starting `c` or
+    /// still has to. Otherwise a hanging start could not be cancelled.
     pub(crate) fn overtakes(&self, n: NodeIx, c: ChildIx) -> bool {
         let node = &self.nodes[n];
         !node.by_dependencies()
@@ -93,7 +95,7 @@ impl Engine {
         self.reply(id, reply);
     }
 
-    /// The turn of a request has come.
+    /// Handles a request from the supervisor's mailbox.
     pub(crate) fn serve(&mut self, n: NodeIx, request: Request) {
         let Request { id, to, verb, instance, .. } = request;
         let answer = match verb {
@@ -159,7 +161,7 @@ impl Engine {
         c
     }
 
-    /// An instance of a pool: `template#number`.
+    /// Starts a pool instance, which is named `template#number`.
     fn start_instance(&mut self, n: NodeIx, id: ReqId, key: Option<Key>, number: u32) -> Option<Reply> {
         if !self.nodes[n].sup.is_pool() {
             return Some(Reply::Error(ErrorKind::BadSpec));
@@ -203,7 +205,8 @@ impl Engine {
         None
     }
 
-    /// Cancels a pending restart, or leaves what is down where it is.
+    /// Terminates a child that is not running, which cancels any pending restart. A finished child stays
+    /// `Done`.
     fn put_down_resting(&mut self, c: ChildIx, done: bool) {
         if done {
             self.answer(c, |_| true, Reply::Ok);
@@ -269,7 +272,8 @@ impl Engine {
         }
     }
 
-    /// By id a pool knows nobody; of an instance it does not know either, the name is unknown.
+    /// Returns the error for an unknown child. A pool addresses its children only by instance name, so a
+    /// plain id gives `SimpleOneForOne`.
     fn unknown(&self, n: NodeIx, child: &str) -> ErrorKind {
         if self.nodes[n].sup.is_pool() && !child.contains('#') {
             ErrorKind::SimpleOneForOne
@@ -301,7 +305,7 @@ impl Engine {
         Reply::Children(running.into_iter().chain(anonymous).collect())
     }
 
-    /// A child whose end is still queued does not count as active, but for pools (as OTP counts).
+    /// Counts children as OTP does. A child whose exit is still queued is not active, except in a pool.
     fn count_children(&self, n: NodeIx) -> Reply {
         let pool = self.nodes[n].sup.is_pool();
         let mut counts = [0, 0, 0, 0];
@@ -318,10 +322,10 @@ impl Engine {
         Reply::Counts(counts)
     }
 
-    /// A person's verb whose turn has come.
+    /// Handles an operator command from the supervisor's mailbox.
     fn serve_person(&mut self, n: NodeIx, id: ReqId, to: PathId, verb: Verb) -> Option<Reply> {
         if self.places[to].parent != self.nodes[n].path {
-            // The path is no more, and its number may be somebody else's.
+            // The path has been removed, and its ID may have been reused.
             return Some(Reply::Error(ErrorKind::NotFound));
         }
         let Some(c) = self.places[to].child.filter(|&c| self.child[c].node == n) else {
@@ -432,7 +436,8 @@ impl Engine {
         }
     }
 
-    /// Places for everything planned below a child, so that it can be seen before it was ever started.
+    /// Creates path records for everything planned below a child, so that it is visible before its first
+    /// start.
     pub(crate) fn intern_below(&mut self, place: PathId, item: &Item) {
         let Some(sup) = item.supervisor().filter(|sup| !sup.is_pool()) else { return };
         for (at, item) in sup.items.iter().enumerate() {
@@ -441,8 +446,8 @@ impl Engine {
         }
     }
 
-    /// The place of a planned child, whose specification is the `at`th of its supervisor. One that a person is to start begins
-    /// as if a person had stopped it.
+    /// Returns the path of a planned child at index `at` of its supervisor, and creates its record if
+    /// necessary. A new manual child begins as if an operator had stopped it.
     pub(crate) fn plan_place(&mut self, above: PathId, at: usize, item: &Item) -> PathId {
         let is_new = self.places.below(above, &item.id).is_none();
         let place = self.places.intern(above, &item.id, false);

@@ -1,4 +1,4 @@
-//! When a child is restarted: restart type and reason, the window of restarts, the back-off.
+//! The restart policy: restart types and exit reasons, the restart window, and the backoff.
 
 use crate::event::{Exit, Reason};
 use crate::spec::{Backoff, Ends, Restart, Status};
@@ -6,19 +6,21 @@ use crate::time::Time;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// What follows from an end by itself.
+/// What to do after a child has exited unrequested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// Restarted, and counted.
+    /// Restart the child and count the restart.
     Restart,
-    /// Not restarted.
+    /// Leave the child down.
     Stay,
-    /// No retry can help (`restart_prevent_exit_status`): parked, uncounted.
+    /// Park the child without counting a restart, because a retry cannot help
+    /// (`restart_prevent_exit_status`).
     Park,
 }
 
-/// OTP's matrix: permanent always, transient unless the exit is normal, temporary never. Beyond OTP, statuses may
-/// prevent or force.
+/// Decides whether a child is restarted. As in OTP, a permanent child always is, a transient child is after
+/// an abnormal exit, and a temporary child never is. Beyond OTP, listed exit statuses can prevent or force a
+/// restart.
 pub(crate) fn verdict(restart: Restart, reason: Reason, exit: Exit, ends: Option<&Ends>) -> Verdict {
     if let Some(ends) = ends {
         if ends.prevent.iter().any(|s| s.matches(exit)) {
@@ -36,7 +38,7 @@ pub(crate) fn verdict(restart: Restart, reason: Reason, exit: Exit, ends: Option
     }
 }
 
-/// How an end is judged: OTP's reason of what an OS process did.
+/// Maps the exit status of a process to an OTP exit reason.
 pub(crate) fn reason_of(exit: Exit, ends: &Ends, asked: bool, killed: bool) -> Reason {
     let normal = if asked { Reason::Shutdown } else { Reason::Normal };
     match exit {
@@ -58,8 +60,8 @@ impl Status {
     }
 }
 
-/// The restarts of the last `period` seconds, run-length by second. OTP truncates its clock to whole seconds and keeps
-/// restarts that are exactly `period` old.
+/// The restarts of the last `period` seconds, as a count per second. Like OTP, it truncates the clock to
+/// whole seconds and keeps restarts that are exactly `period` old.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Window {
     runs: VecDeque<(u64, u32)>,
@@ -67,7 +69,7 @@ pub(crate) struct Window {
 }
 
 impl Window {
-    /// Counts a restart now; the number in the window, this one included.
+    /// Records a restart at `now`. Returns the number of restarts in the window, including this one.
     pub fn add(&mut self, now: Time, period: u32) -> u32 {
         let second = now.seconds();
         while let Some(&(at, n)) = self.runs.front() {
@@ -85,7 +87,7 @@ impl Window {
         self.total
     }
 
-    /// How many are in the window now.
+    /// Returns the number of restarts in the window at `now`.
     pub fn count(&self, now: Time, period: u32) -> u32 {
         let second = now.seconds();
         self.runs.iter().filter(|(at, _)| at + u64::from(period) >= second).map(|(_, n)| n).sum()
@@ -95,7 +97,7 @@ impl Window {
         *self = Window::default();
     }
 
-    /// Seconds and counts, oldest first.
+    /// Returns pairs of a second and its number of restarts, oldest first.
     pub fn runs(&self) -> impl DoubleEndedIterator<Item = (u64, u32)> + '_ {
         self.runs.iter().copied()
     }
@@ -107,8 +109,10 @@ impl Window {
     }
 }
 
-/// How long restart `n` (from 0 since it was last quiet) waits. `salt` is a hash of tree seed and path: a function and
-/// not a generator, so that replays agree and children do not disturb each other.
+/// Returns the delay of restart number `n`, counted from 0 since the backoff was last reset.
+///
+/// The jitter is derived from `n` and `salt`, a hash of the tree's seed and the child's path. It does not
+/// come from a random generator, so that replays are reproducible and children do not affect each other.
 pub(crate) fn delay(backoff: &Backoff, n: u32, salt: u64) -> Duration {
     if n < backoff.immediate {
         return Duration::ZERO;
@@ -122,7 +126,7 @@ pub(crate) fn delay(backoff: &Backoff, n: u32, salt: u64) -> Duration {
     Duration::from_millis((plain * (1.0 + spread * die) * 1000.0).round().max(0.0) as u64)
 }
 
-/// A hash of a name below a hash: FNV-1a, finished by [`mix`].
+/// Hashes a name together with a seed, using FNV-1a followed by [`mix`].
 pub(crate) fn salt(seed: u64, name: &str) -> u64 {
     let hash = name
         .bytes()
@@ -130,7 +134,7 @@ pub(crate) fn salt(seed: u64, name: &str) -> u64 {
     mix(hash)
 }
 
-/// The finisher of splitmix64.
+/// The finalizer of splitmix64.
 pub(crate) fn mix(x: u64) -> u64 {
     let x = x.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -1,9 +1,11 @@
-//! The engine as it was: supervisors and children put back into the states they were saved in, as far as what was found
-//! allows.
+//! Restores supervisors and children to their saved states, as far as the processes that were found allow.
 //!
-//! From above: a supervisor that was open is open again at once, with its window and its phase; then each of its
-//! children; then what its operation had still to do. Only then the ends that nobody has looked at are looked at, by
-//! the rules of every end.
+//! A tree is restored from the top down, with these steps for each supervisor:
+//!
+//! 1. If the supervisor was running, it is reopened with its restart window and phase.
+//! 2. Its children are restored.
+//! 3. The rest of its operation is restored.
+//! 4. Exits that were not handled yet are handled by the usual rules.
 
 use crate::adopt::{Fate, Found, SavedChild, SavedPath, SavedState};
 use crate::child::{ChildIx, ChildStatus, Want};
@@ -20,7 +22,7 @@ use crate::{Effect, Engine};
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// What waits for the turn of its path.
+/// The saved state and the found processes that have not been restored yet, by path.
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
     pub past: HashMap<PathId, SavedPath>,
@@ -28,19 +30,19 @@ pub(crate) struct Memory {
 }
 
 impl Memory {
-    /// This generation was running there when it was saved.
+    /// Returns whether this generation was running at `id` when the state was saved.
     pub fn knows(&self, id: PathId, generation: Gen) -> bool {
         self.past.get(&id).is_some_and(|past| {
             past.generation == generation && past.child.as_ref().is_some_and(|child| child.state.is_live())
         })
     }
 
-    /// Somebody was found there or below.
+    /// Returns whether a process was found at or below `path`.
     fn expects(&self, places: &Places, path: PathId) -> bool {
         self.found.keys().any(|&id| places.is_below(id, path))
     }
 
-    /// Nobody came for it.
+    /// Returns the found processes that no child has adopted.
     pub fn left(self) -> impl Iterator<Item = Found> {
         let mut left: Vec<Found> = self.found.into_values().collect();
         left.sort_by_key(|found| found.generation);
@@ -48,7 +50,7 @@ impl Memory {
     }
 }
 
-/// Ends that are looked at when their supervisor is complete.
+/// Exits to handle once their supervisor is fully restored.
 type Ends = Vec<(ChildIx, Exit)>;
 
 impl Engine {
@@ -98,7 +100,7 @@ impl Engine {
         }
     }
 
-    /// What does not depend on what was found.
+    /// Restores the fields of a child that do not depend on whether its process was found.
     fn recall(&mut self, c: ChildIx, saved: &SavedChild) {
         let child = &mut self.child[c];
         child.want = if saved.wanted { Want::Up } else { Want::Down };
@@ -111,7 +113,7 @@ impl Engine {
         child.key = child.wanted_key;
     }
 
-    /// Nothing of it runs.
+    /// Restores a child that has no process.
     fn rest(&mut self, c: ChildIx, state: Option<SavedState>) {
         let path = self.child[c].path;
         let parked = self.places[path].parked();
@@ -141,7 +143,7 @@ impl Engine {
         self.put_back(c, state);
     }
 
-    /// Its process was found.
+    /// Restores a child whose process was found.
     fn take_over(&mut self, c: ChildIx, found: Found, past: Option<SavedPath>, ends: &mut Ends) {
         let Found { generation, key, fate, .. } = found;
         let saved = past.filter(|past| past.generation == generation).and_then(|past| past.child);
@@ -155,7 +157,7 @@ impl Engine {
             self.child[c].wanted_key = self.child[c].key;
         }
         self.child[c].want = saved.as_ref().map_or(Want::Up, |_| self.child[c].want);
-        // Not a link of the chain it belongs to.
+        // The adoption is not part of the incident that the child belongs to.
         let fact = Fact { incident: self.cause, path: self.child[c].path, generation, what: What::Adopted };
         self.effects.push(Effect::Fact(fact));
         let state = saved.map(|saved| saved.state).filter(|state| state.is_live());
@@ -207,7 +209,7 @@ impl Engine {
         }
     }
 
-    /// From now on events of this generation are about it.
+    /// Makes `generation` the child's current generation, so that its events reach the child.
     fn is_at(&mut self, c: ChildIx, generation: Gen) {
         self.generations.insert(generation, c);
         let child = &mut self.child[c];
@@ -215,7 +217,7 @@ impl Engine {
         (child.past.generation, child.past.started) = (generation, true);
     }
 
-    /// As it was, since when it was.
+    /// Sets the state of a child, but keeps the saved time at which it entered that state.
     fn put_back(&mut self, c: ChildIx, state: ChildStatus) {
         let since = self.child[c].past.since;
         self.set(c, state);
@@ -279,7 +281,8 @@ impl Engine {
         } else {
             for (at, item) in sup.items.iter().enumerate() {
                 let id = self.plan_place(path, at, item);
-                // Temporary and ended, or deleted: not there before the next incarnation.
+                // A child that was deleted, or was temporary and exited, returns only with the next
+                // incarnation.
                 let is_dropped = was_open && memory.past.get(&id).is_some_and(|past| past.child.is_none());
                 if !is_dropped || memory.found.contains_key(&id) {
                     list.push((id, item.clone()));
@@ -321,9 +324,10 @@ impl Engine {
             marks.into_iter().for_each(|c| self.mark(c));
             self.nodes[n].changed.extend(&children);
         } else {
-            // What is down and not among them is not to be started by this operation.
+            // This operation does not start children that were restored as `Down`.
             start.retain(|&c| self.child[c].st != ChildStatus::Down);
-            // Whoever it stops or starts has been drawn into its chain; one that has never been started into none.
+            // The operation continues the latest incident of its children. A child that was never started has
+            // no incident.
             let drawn = stop.iter().chain(&start).map(|&c| self.child[c].incident).max();
             let op = Op {
                 stop: stop.into_iter().collect(),
@@ -340,7 +344,7 @@ impl Engine {
         self.apply_to_found(n);
         let waits = |&&c: &&ChildIx| self.child[c].st == ChildStatus::Down && self.child[c].want == Want::Up;
         if children.iter().filter(waits).any(|&c| !self.is_held(c)) {
-            // Released, and its supervisor had not come to it.
+            // A hold was released, but the previous engine had not handled the release yet.
             self.post(n, Msg::Release);
         }
         self.wake(n);

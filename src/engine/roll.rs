@@ -1,8 +1,11 @@
-//! Another plan for a pool that serves: one instance after the other.
+//! Rolling restarts: applies a new plan to a running pool, one instance at a time.
 //!
-//! Siblings with the same `pool` do the same work. Where the strategy restarts each of them alone, another plan does not
-//! stop all of them before it starts the first: one restarts, and the next when that one is ready. As long as it is not,
-//! the others go on with what they run; who applied is answered then, since it may last for ever.
+//! Siblings with the same `pool` number do the same work. If the strategy restarts each of them alone, an
+//! apply restarts one instance and waits for it to be ready before it restarts the next. Meanwhile the others
+//! keep running their old configuration.
+//!
+//! If the rolling restart stalls, the apply request is answered anyway, because the stall may last
+//! indefinitely.
 
 use crate::Engine;
 use crate::apply::ApplyToken;
@@ -14,21 +17,22 @@ use crate::plan::SupervisorSpec;
 use crate::spec::Strategy;
 use std::collections::{HashMap, HashSet, VecDeque};
 
-/// Instances that still run what the old plan said.
+/// A rolling restart in progress.
 #[derive(Debug)]
 pub(crate) struct Roll {
+    /// The instances that still run the old configuration.
     left: VecDeque<(ChildIx, Gen)>,
     /// Children that have to be ready before the next instance restarts.
     at: Vec<ChildIx>,
     /// The instance that was replaced first. The roll also halts if it fails after it was ready.
     canary: Option<ChildIx>,
-    /// Held until it is done or stands still.
+    /// The token of the apply, kept until the rolling restart has finished or stalled.
     token: Option<ApplyToken>,
     incident: Incident,
 }
 
 impl Engine {
-    /// Which of those that run something else than `new` says are replaced one after the other.
+    /// Returns the `changed` children that are to be restarted one at a time.
     pub(crate) fn rolled(&self, n: NodeIx, new: &SupervisorSpec, changed: &[ChildIx]) -> Vec<ChildIx> {
         if new.strategy != Strategy::OneForOne || self.nodes[n].sup.is_pool() {
             return Vec::new();
@@ -48,7 +52,8 @@ impl Engine {
         changed.iter().copied().filter(|&c| serves(c) && is_one_of_many(c)).collect()
     }
 
-    /// The plans have changed places: these follow.
+    /// Begins the rolling restart of `instances` after the plans were swapped. `again` are the children that
+    /// the swap starts.
     pub(crate) fn roll(&mut self, n: NodeIx, instances: Vec<ChildIx>, again: &[ChildIx], token: ApplyToken) {
         if instances.is_empty() {
             return;
@@ -95,7 +100,8 @@ impl Engine {
                 && needed.any(|x| self.child[x].node == node && is_down(x))
     }
 
-    /// The supervisor has nothing else to do: the next one, if the last is ready. Whether one restarts now.
+    /// Restarts the next instance if the previous one is ready. Called when the supervisor is idle. Returns
+    /// whether a restart was begun.
     pub(crate) fn roll_on(&mut self, n: NodeIx) -> bool {
         let Some(mut roll) = self.nodes[n].roll.take() else { return false };
         if self.nodes[n].is_ending() {

@@ -1,8 +1,8 @@
-//! What the engine is told to keep: trees, supervisors, children.
+//! Specifications of the trees, supervisors and children that the engine supervises.
 //!
-//! Words and defaults are OTP's (`supervisor(3)`); [`Default`] gives OTP's values. Keys that OTP does not have are
-//! marked *beyond OTP* and default to "as OTP does". Tree files have other defaults; they are applied by the reader
-//! of tree files, never here.
+//! The terms are those of OTP's `supervisor(3)`, and [`Default`] gives OTP's default values. Settings that
+//! OTP does not have are marked *beyond OTP*, and default to OTP's behaviour. Tree files have different
+//! defaults, which the tree file reader applies.
 
 use crate::event::Key;
 use std::collections::{BTreeSet, HashMap};
@@ -11,36 +11,36 @@ use std::time::Duration;
 /// One tree: a root supervisor with a name.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Tree {
-    /// First part of every path in this tree.
+    /// The first component of every path in this tree.
     pub id: Box<str>,
-    /// The root supervisor. Its `exhausted` may be any value.
+    /// The root supervisor. Every value of `exhausted` is allowed here.
     pub root: Supervisor,
-    /// *Beyond OTP.* Deadline for stopping the whole tree; `None`: none.
+    /// *Beyond OTP.* The time limit for stopping the whole tree, or `None` for no limit.
     pub shutdown: Option<Duration>,
-    /// Seed of the jitter of every back-off in this tree.
+    /// The seed for the jitter of all backoffs in this tree.
     pub seed: u64,
 }
 
 /// Supervisor flags and child specifications.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Supervisor {
-    /// What the end of one child does to its siblings.
+    /// Which siblings restart when one child exits.
     pub strategy: Strategy,
-    /// More restarts than this ...
+    /// The most restarts allowed within `period`. With more, the supervisor gives up.
     pub intensity: u32,
-    /// ... within this many whole seconds (at least 1): give up.
+    /// The length of the restart window in whole seconds, at least 1.
     pub period: u32,
     /// Whether the normal exit of significant children ends the supervisor.
     pub auto_shutdown: AutoShutdown,
-    /// *Beyond OTP.* The discipline by which siblings start and stop.
+    /// *Beyond OTP.* The order in which the children start and stop.
     pub order: Order,
-    /// *Beyond OTP.* What a child that fails in the initial start means.
+    /// *Beyond OTP.* What happens when a child fails during the initial start.
     pub initial_start: InitialStart,
-    /// *Beyond OTP.* What giving up means.
+    /// *Beyond OTP.* What happens when the restart limit is exceeded.
     pub exhausted: Exhausted,
     /// *Beyond OTP.* A parked supervisor is tried again after this time.
     pub retry_after: Option<Duration>,
-    /// *Beyond OTP.* As a child: not started with its siblings, a person starts it.
+    /// *Beyond OTP.* This supervisor does not start with its siblings, but only when an operator starts it.
     pub manual: bool,
     /// The children, in start order, or the template of `simple_one_for_one`.
     pub children: Children,
@@ -64,7 +64,7 @@ impl Default for Supervisor {
 }
 
 impl Supervisor {
-    /// The children as a list; a template counts as one.
+    /// Returns the children as a list. A template counts as one child.
     pub fn list(&self) -> &[Child] {
         match &self.children {
             Children::List(children) => children,
@@ -72,13 +72,14 @@ impl Supervisor {
         }
     }
 
-    /// The places of the children that a crash of the one at `at` concerns: [`restart_group`].
+    /// Returns the indices of the children that restart when the child at index `at` crashes. See
+    /// [`restart_group`].
     pub fn restart_group(&self, at: usize) -> Vec<usize> {
         restart_group(self.strategy, self.order, at, &after(self.list()))
     }
 }
 
-/// Of each child the places of those it is after.
+/// Returns, for each child, the indices of the siblings named in its `after`.
 pub fn after(children: &[Child]) -> Vec<Vec<usize>> {
     let places: HashMap<&str, usize> =
         children.iter().enumerate().map(|(at, child)| (&*child.id, at)).collect();
@@ -86,13 +87,16 @@ pub fn after(children: &[Child]) -> Vec<Vec<usize>> {
     children.iter().map(after).collect()
 }
 
-/// Who restarts with whom: the places of the siblings that a crash of the one at `at` concerns, itself among them, in the
-/// order of the list. `after`: of each sibling the places of those it is after. Temporary ones of them only end.
+/// Returns the indices of the siblings that restart when the child at index `at` crashes, in list order and
+/// including that child. Temporary members of the group are only stopped.
+///
+/// `after` has the indices of each sibling's dependencies.
 pub fn restart_group(strategy: Strategy, order: Order, at: usize, after: &[Vec<usize>]) -> Vec<usize> {
     restart_groups(strategy, order, after)(at)
 }
 
-/// [`restart_group`] for whoever asks for many of the same siblings.
+/// Returns a function that computes [`restart_group`] for any index. This is faster for many queries about
+/// the same siblings.
 pub fn restart_groups(
     strategy: Strategy,
     order: Order,
@@ -109,12 +113,12 @@ pub fn restart_groups(
     }
 }
 
-/// Those that are after the one at `at`, directly or not, and itself, in the order of the list.
+/// Returns index `at` and the indices of its transitive dependents, in list order.
 pub fn dependents(at: usize, after: &[Vec<usize>]) -> Vec<usize> {
     reached(at, &behind(after))
 }
 
-/// Of each sibling the places of those that are after it.
+/// Returns, for each sibling, the indices of the siblings that name it in `after`.
 fn behind(after: &[Vec<usize>]) -> Vec<Vec<usize>> {
     let mut behind = vec![Vec::new(); after.len()];
     for (late, early) in after.iter().enumerate() {
@@ -135,32 +139,34 @@ fn reached(at: usize, behind: &[Vec<usize>]) -> Vec<usize> {
 /// The children of a supervisor.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Children {
-    /// In start order.
+    /// A fixed list, in start order.
     List(Vec<Child>),
-    /// The worker of which `simple_one_for_one` starts instances. Its `id` names them: `id#1`, `id#2`, ...
+    /// The worker from which `simple_one_for_one` starts instances. They are named after its `id`: `id#1`,
+    /// `id#2`, ...
     Template(Box<Child>),
 }
 
 /// A child specification.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Child {
-    /// Unique among its siblings.
+    /// The child's name, which is unique among its siblings.
     pub id: Box<str>,
-    /// When it is restarted.
+    /// When the child is restarted.
     pub restart: Restart,
-    /// Whether its end counts for `auto_shutdown`.
+    /// Whether the child's exit counts for `auto_shutdown`.
     pub significant: bool,
-    /// How it is stopped. For a supervisor a time is the deadline of its whole subtree (*beyond OTP*).
+    /// How the child is stopped. For a supervisor, a time is the deadline for its whole subtree (*beyond
+    /// OTP*).
     pub shutdown: Shutdown,
     /// *Beyond OTP*, with [`Order::Dependencies`]: ids of siblings that must be ready before it starts.
     pub after: Vec<Box<str>>,
-    /// *Beyond OTP.* Delay of restarts; `None`: at once, as OTP.
+    /// *Beyond OTP.* The delay between restarts. With `None` the child restarts at once, as in OTP.
     pub backoff: Option<Backoff>,
-    /// Worker or supervisor.
+    /// Whether the child is a worker or a supervisor.
     pub kind: Kind,
 }
 
-/// What a child is.
+/// The kind of a child, with the settings for that kind.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Kind {
     /// A process, task or one-shot.
@@ -169,84 +175,88 @@ pub enum Kind {
     Supervisor(Supervisor),
 }
 
-/// What is special about workers. All but `key` is *beyond OTP*.
+/// The settings of a worker. All fields except `key` are *beyond OTP*.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Worker {
-    /// The embedder's name for what has to be started; handed back in [`crate::Effect::Start`].
+    /// The embedder's identifier for the program to start. It is passed back in [`crate::Effect::Start`].
     pub key: Key,
-    /// It does its work and ends; a good end is OTP's `ignore`, any other a failed start.
+    /// The worker does a job and exits. A successful exit is treated like OTP's `ignore`, and any other as a
+    /// failed start.
     pub oneshot: bool,
-    /// When it counts as ready.
+    /// When the worker counts as ready.
     pub ready: Ready,
-    /// An account of restarts of its own, instead of the supervisor's.
+    /// The worker's own restart limit, which replaces the supervisor's.
     pub limit: Option<Limit>,
-    /// How its exit statuses are read.
+    /// How the worker's exit statuses are interpreted.
     pub ends: Ends,
-    /// Its final end stops the tree, and its status is the tree's.
+    /// The worker's final exit stops the tree, and its exit status becomes the tree's.
     pub essential: bool,
-    /// Longest time a one-shot may run; later is a failed start.
+    /// The longest time that a one-shot may run. Exceeding it is a failed start.
     pub runtime_max: Option<Duration>,
-    /// How it is stopped when a health check has failed; `None`: as always.
+    /// How the worker is stopped after a failed health check. `None` means the usual `shutdown`.
     pub shutdown_if_sick: Option<Shutdown>,
-    /// Not started with its siblings: a person starts it.
+    /// The worker does not start with its siblings, but only when an operator starts it.
     pub manual: bool,
-    /// Siblings with the same number (not 0) do the same work: another plan replaces them one after the other, each
-    /// when the one before is ready, as far as the strategy lets them go alone.
+    /// Siblings with the same nonzero number do the same work. If the strategy restarts them individually, an
+    /// apply replaces them one at a time, each after the previous one is ready.
     pub pool: u32,
 }
 
-/// Readiness: *started* is not yet *ready*.
+/// The conditions under which a started worker counts as ready.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Ready {
-    /// There is a condition besides having started: [`crate::Event::Ready`] will say that it holds.
+    /// The worker has a readiness probe, whose success is reported with [`crate::Event::Ready`].
     pub probe: bool,
-    /// From the start on, the condition must hold within this time; `None`: no limit.
+    /// The time limit for the probe to succeed, counted from the start. `None` means no limit.
     pub within: Option<Duration>,
-    /// It must hold (without a probe: have run) this long.
+    /// How long the worker must keep running after the probe has succeeded or, without a probe, after its
+    /// start.
     pub settle: Duration,
 }
 
-/// How the ends of an OS process are read beyond "0 is a normal exit".
+/// Rules for interpreting the exit status of a process, beyond "0 is a normal exit".
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Ends {
-    /// Normal besides exit 0.
+    /// Statuses that count as a normal exit, in addition to code 0.
     pub success: Vec<Status>,
-    /// No retry can help: parked at once, whatever its type, uncounted.
+    /// Statuses after which a retry cannot help. The worker is parked at once, whatever its restart type, and
+    /// no restart is counted.
     pub prevent: Vec<Status>,
-    /// Restarted, whatever its type.
+    /// Statuses after which the worker is restarted, whatever its restart type.
     pub force: Vec<Status>,
-    /// The signal by which we ask it to stop, e.g. 15.
+    /// The signal that asks the worker to stop, such as 15.
     pub stop_signal: i32,
 }
 
 /// An exit status to compare with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Status {
-    /// `exit(n)`.
+    /// The process exited with this code.
     Code(i32),
-    /// Ended by signal n.
+    /// The process was terminated by this signal.
     Signal(i32),
 }
 
 /// Restart strategies (OTP).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Strategy {
-    /// Only the child that ended.
+    /// Restarts only the child that exited.
     OneForOne,
-    /// All children.
+    /// Restarts all children.
     OneForAll,
-    /// The child that ended and those started after it (by dependencies: its transitive dependents).
+    /// Restarts the child that exited and those started after it or, in dependency order, its transitive
+    /// dependents.
     RestForOne,
-    /// One template, instances added at run time.
+    /// Like `OneForOne`, but the children are instances of one template and are added at run time.
     SimpleOneForOne,
 }
 
 impl Strategy {
-    /// All of them.
+    /// All strategies.
     pub const ALL: [Strategy; 4] =
         [Strategy::OneForOne, Strategy::OneForAll, Strategy::RestForOne, Strategy::SimpleOneForOne];
 
-    /// OTP's name, which is that of tree files, facts and traces.
+    /// Returns OTP's name for the strategy, which tree files, the history and traces also use.
     pub const fn name(self) -> &'static str {
         match self {
             Strategy::OneForOne => "one_for_one",
@@ -256,7 +266,7 @@ impl Strategy {
         }
     }
 
-    /// The one of this name.
+    /// Returns the strategy with this name.
     pub fn named(name: &str) -> Option<Strategy> {
         Strategy::ALL.into_iter().find(|strategy| strategy.name() == name)
     }
@@ -265,44 +275,45 @@ impl Strategy {
 /// `auto_shutdown` (OTP 24).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum AutoShutdown {
-    /// Never by itself.
+    /// The supervisor never shuts down automatically.
     Never,
-    /// When any significant child ended by itself and is not restarted.
+    /// The supervisor shuts down when any significant child exits by itself and is not restarted.
     AnySignificant,
-    /// When the last one did.
+    /// The supervisor shuts down when the last significant child does so.
     AllSignificant,
 }
 
-/// *Beyond OTP*: start and stop discipline.
+/// *Beyond OTP*: the order in which siblings start and stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Order {
-    /// One after the other, in list order; stopped in reverse (OTP).
+    /// Children start one at a time in list order, and stop in reverse (OTP).
     Listed,
-    /// All at once but for `after`; stopped in reverse.
+    /// Children start in parallel as far as `after` allows, and stop in reverse.
     Dependencies,
 }
 
-/// *Beyond OTP*: what a failed start in the initial start of a supervisor means.
+/// *Beyond OTP*: what happens when a child fails to start during the initial start of its supervisor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum InitialStart {
-    /// What was started is stopped, the start of the supervisor fails (OTP).
+    /// The children that were started are stopped, and the supervisor fails to start (OTP).
     Fail,
-    /// It is a crash, retried and counted.
+    /// The failure is treated as a crash, so it is counted and retried.
     Retry,
 }
 
-/// *Beyond OTP*: what giving up means.
+/// *Beyond OTP*: what happens when a restart limit is exceeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Exhausted {
-    /// Below the root: an ended child of the parent (OTP). At the root: as `Exit`.
+    /// The supervisor exits, and its parent handles that like any child's exit (OTP). At the root, this is
+    /// the same as `Exit`.
     Escalate,
-    /// Down, until a person or `retry_after`.
+    /// The supervisor or child stays down until an operator starts it or `retry_after` has passed.
     Park,
-    /// Root: the tree has ended.
+    /// Root only: the tree ends.
     Exit,
-    /// Root: hand the tree to another node.
+    /// Root only: the tree is handed to another node.
     Failover,
-    /// Root: reboot the machine.
+    /// Root only: the machine is rebooted.
     Reboot,
 }
 
@@ -311,7 +322,7 @@ pub enum Exhausted {
 pub enum Restart {
     /// Always restarted.
     Permanent,
-    /// Restarted unless it ended normally.
+    /// Restarted unless it exited normally.
     Transient,
     /// Never restarted.
     Temporary,
@@ -322,38 +333,41 @@ pub enum Restart {
 pub enum Shutdown {
     /// Killed at once.
     BrutalKill,
-    /// Asked, and killed after this time.
+    /// Asked to stop, and killed after this time.
     Time(Duration),
-    /// Asked, and waited for.
+    /// Asked to stop, and waited for without a time limit.
     Infinity,
 }
 
-/// *Beyond OTP*: delay of restarts. Restart n (from 0 since it was last quiet) comes at once while `n < immediate`,
-/// else after `first * factor^(n - immediate)`, at most `max`, more or less `jitter_percent`.
+/// *Beyond OTP*: the delay between restarts.
+///
+/// Restarts are numbered from 0 since the last reset. Restart `n` is immediate if `n < immediate`. Otherwise
+/// it waits `first * factor^(n - immediate)`, capped at `max` and varied by up to `jitter_percent`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Backoff {
-    /// So many restarts without delay.
+    /// The number of restarts without a delay.
     pub immediate: u32,
-    /// First delay.
+    /// The first delay.
     pub first: Duration,
-    /// Growth.
+    /// The factor by which each delay exceeds the previous one.
     pub factor: f64,
-    /// Longest delay.
+    /// The longest delay.
     pub max: Duration,
-    /// 0 to 100; a function of seed, path and n, so a replay gives the same.
+    /// The jitter, from 0 to 100 percent. It is derived from the seed, the path and `n`, so a replay gives
+    /// the same delays.
     pub jitter_percent: u8,
-    /// Ready for so long without a break: n is 0 again.
+    /// The backoff is reset once the child has been ready for this long without interruption.
     pub reset_after: Duration,
 }
 
-/// *Beyond OTP*: an account of restarts of one child.
+/// *Beyond OTP*: a restart limit for a single child.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Limit {
-    /// More restarts than this ...
+    /// The most restarts allowed within `period`.
     pub intensity: u32,
-    /// ... within this many seconds.
+    /// The length of the restart window in seconds.
     pub period: u32,
-    /// `Park` or `Escalate`.
+    /// What happens when the limit is exceeded: `Park` or `Escalate`.
     pub exhausted: Exhausted,
     /// A parked child is tried again after this time.
     pub retry_after: Option<Duration>,

@@ -1,10 +1,10 @@
-//! Stopping: two rungs, ask and kill, with one deadline between; the deadline of a whole subtree; what counts as a
-//! proper end.
+//! Stops children: a graceful stop first, and a kill when the timeout expires.
 //!
-//! A supervisor's `shutdown` is the deadline of everything below it. A child that is asked is given
-//! `shutdown × min(1, remaining / L)`, L being the shutdown times of the longest chain from it through those that stop
-//! after it (`infinity` counts as the whole deadline), so that the first hang leaves something for the last in line.
-//! At the deadline all that is left is killed in one sweep.
+//! A supervisor's `shutdown` is the deadline for its whole subtree. Each child gets
+//! `shutdown × min(1, remaining / L)`, where L is the sum of the shutdown times along the longest chain from
+//! that child through those that stop after it. `infinity` counts as the whole deadline. One hanging child
+//! therefore leaves time for the children that stop later. At the deadline, everything that is left is killed
+//! at once.
 
 use crate::child::{ChildIx, ChildStatus, Stop, Want};
 use crate::effect::{Effect, TreeEnd};
@@ -17,7 +17,7 @@ use crate::{Engine, Reason, Reply};
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// A kill is repeated so often while something does not die.
+/// The interval at which a kill is repeated while a process does not exit.
 pub(crate) const STUCK: Duration = Duration::from_secs(1);
 
 impl Engine {
@@ -25,6 +25,7 @@ impl Engine {
         self.ask_because(c, Stop::Asked);
     }
 
+    /// Asks a child to stop and sets its stop timeout, or kills it at once under `brutal_kill`.
     pub(crate) fn ask_because(&mut self, c: ChildIx, why: Stop) {
         if why == Stop::Asked {
             self.child[c].incident = self.cause;
@@ -58,7 +59,7 @@ impl Engine {
         }
     }
 
-    /// Kills everything of a worker, again every second until it is gone.
+    /// Kills all processes of a worker, and repeats that every second until they are gone.
     pub(crate) fn kill(&mut self, c: ChildIx, why: Stop) {
         self.set(c, ChildStatus::Stopping { why, killed: true });
         self.fact(c, What::Killed);
@@ -67,7 +68,7 @@ impl Engine {
         self.arm(c, self.now + STUCK, Alarm::Stuck(c));
     }
 
-    /// The time to stop is over.
+    /// Kills a worker that has not stopped within its timeout.
     pub(crate) fn stop_time_over(&mut self, c: ChildIx) {
         if let ChildStatus::Stopping { why, killed: false } = self.child[c].st {
             self.kill(c, why);
@@ -83,7 +84,7 @@ impl Engine {
         }
     }
 
-    /// The deadline of a subtree: everything left in it is killed.
+    /// Kills everything that is still running below the supervisor `c`.
     pub(crate) fn sweep(&mut self, c: ChildIx) {
         let Some(n) = self.child[c].sub else { return };
         for x in self.list_children(n) {
@@ -106,8 +107,8 @@ impl Engine {
         }
     }
 
-    /// A child needs longer than it has, to start or to stop. The deadline of what is above it stays: that is the word of
-    /// whoever wrote the tree.
+    /// Postpones a child's start or stop timeout at its request. The deadlines of the supervisors above it
+    /// stay as configured.
     pub(crate) fn extended(&mut self, c: ChildIx, by: Duration) {
         let end = self.now + by;
         let earlier = self.is_armed(c) && self.child[c].deadline < end;
@@ -117,7 +118,8 @@ impl Engine {
         }
     }
 
-    /// How long `c` is given; `None`: for ever.
+    /// Returns how long `c` may take to stop, given its share of the supervisor's deadline. `None` means no
+    /// limit.
     fn time_to_stop(&self, c: ChildIx) -> Option<Duration> {
         let own = match self.child[c].shutdown() {
             Shutdown::BrutalKill => return Some(Duration::ZERO),
@@ -135,7 +137,7 @@ impl Engine {
         Some(own.mul_f64(remaining.as_secs_f64() / chain.as_secs_f64()))
     }
 
-    /// The shutdown time of `c` as a link of a chain.
+    /// Returns the time that `c` contributes to a chain of stops under its supervisor's deadline.
     pub(crate) fn stop_time(&self, c: ChildIx) -> Duration {
         match (self.child[c].shutdown(), &self.node_of(c).deadline) {
             (Shutdown::BrutalKill, _) | (_, None) => Duration::ZERO,
@@ -144,7 +146,8 @@ impl Engine {
         }
     }
 
-    /// A supervisor begins to end: its deadline is set and shared out.
+    /// Sets the deadline of a supervisor that begins to stop, and computes how it is divided among the
+    /// children.
     pub(crate) fn share_out(&mut self, n: NodeIx) {
         if self.nodes[n].deadline.is_none()
             && let Some(c) = self.nodes[n].child
@@ -170,7 +173,7 @@ impl Engine {
         }
     }
 
-    /// The rest of the time it had.
+    /// Restores the saved deadline of a supervisor that was stopping.
     pub(crate) fn restore_deadline(&mut self, n: NodeIx, end: Time) {
         let whole = self.nodes[n].child.and_then(|c| self.deadline_of(c));
         let whole = whole.unwrap_or_else(|| end.since(self.now));
@@ -184,7 +187,8 @@ impl Engine {
         }
     }
 
-    /// Longest chain from `c` through what it is `after`, which stops later. An explicit stack: graphs may be deep.
+    /// Computes the longest chain of shutdown times from `c` through its dependencies, which stop later. Uses
+    /// an explicit stack because the graph may be deep.
     fn chain(&self, c: ChildIx, chains: &mut HashMap<ChildIx, Duration>) {
         let mut stack = vec![c];
         while let Some(&x) = stack.last() {
@@ -200,7 +204,8 @@ impl Engine {
         }
     }
 
-    /// OTP's `shutdown_error`: it ended in another way than it should have.
+    /// Emits OTP's `shutdown_error` report if a child that was being stopped exited with an unexpected
+    /// reason.
     pub(crate) fn judge(&mut self, c: ChildIx, reason: Reason) {
         let child = &self.child[c];
         let brutal = child.shutdown() == Shutdown::BrutalKill;
@@ -226,7 +231,8 @@ impl Engine {
         }
     }
 
-    /// A child was stopped by its supervisor, or has already been down when its turn came.
+    /// Decides the next state of a child that its supervisor has stopped, or that was already down when it
+    /// was due to stop.
     pub(crate) fn put_down(&mut self, c: ChildIx) {
         let n = self.child[c].node;
         self.unmark(c);
@@ -262,7 +268,7 @@ impl Engine {
                 && !self.is_held(c)
                 && (goes_up || self.child[c].is_sick())
             {
-                // Stopped with its group, or because it hung.
+                // The child was stopped with its restart group, or because it was unhealthy.
                 let reason = if self.child[c].is_sick() { Reason::Sick } else { Reason::Killed };
                 self.over(c);
                 self.dropped_because(path, reason);
@@ -275,7 +281,7 @@ impl Engine {
         }
     }
 
-    /// Everything of a tree stops from above.
+    /// Stops a whole tree and records why it ends.
     pub(crate) fn stop_tree(&mut self, c: ChildIx, how: TreeEnd) {
         self.note_tree_end(c, how);
         self.child[c].want = Want::Down;

@@ -1,19 +1,19 @@
-//! Time as the engine sees it: a number somebody else read from a clock.
+//! The engine's time type. The embedder reads the clock and passes in the value.
 
 use std::ops::Add;
 use std::time::Duration;
 
-/// Milliseconds on the embedder's monotonic clock; the origin is the embedder's. Never read here, only compared.
+/// Milliseconds on the embedder's monotonic clock, from an origin that the embedder chooses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Time(pub u64);
 
 impl Time {
-    /// Whole seconds, as OTP truncates its clock before it counts restarts.
+    /// Returns the time in whole seconds. OTP truncates its clock in the same way before it counts restarts.
     pub fn seconds(self) -> u64 {
         self.0 / 1000
     }
 
-    /// How long ago `earlier` was; zero if it lies ahead.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is in the future.
     pub fn since(self, earlier: Time) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
     }

@@ -1,7 +1,7 @@
-//! Deadlines: a heap of moments. At most one per child is valid, and the child knows which.
+//! The engine's timers, kept in a binary heap. Each child has at most one valid timer, and stores its ID.
 //!
-//! A deadline is never searched and removed; it is forgotten by its child, and the heap is swept when more than half
-//! of it is forgotten.
+//! Cancelling a timer only clears that ID. The heap is purged when more than half of its entries are
+//! cancelled.
 
 use crate::child::ChildIx;
 use crate::event::PathId;
@@ -9,28 +9,28 @@ use crate::time::Time;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// What a moment means.
+/// What to do when a timer fires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Alarm {
-    /// Not ready in time.
+    /// The child was not ready in time.
     TooLate(ChildIx),
-    /// Has been up long enough to count as ready.
+    /// The child has been up long enough to count as ready.
     Settled(ChildIx),
-    /// The time to stop is over.
+    /// The child has not stopped in time and is to be killed.
     Kill(ChildIx),
-    /// Killed, and still not gone.
+    /// The child was killed and has still not exited.
     Stuck(ChildIx),
-    /// A back-off is over.
+    /// The child's backoff has elapsed.
     Go(ChildIx),
     /// A parked child is tried again.
     Unpark(ChildIx),
-    /// A supervisor's whole subtree should be down.
+    /// The deadline for stopping this supervisor's subtree has passed.
     Sweep(ChildIx),
-    /// A person's hold ends.
+    /// A hold on this path expires.
     Release(PathId),
 }
 
-/// Which deadline of a child is valid; 0: none.
+/// Identifies a child's valid timer. 0 means that it has none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TimerId(u64);
 
@@ -64,7 +64,7 @@ impl Timers {
         timer
     }
 
-    /// The holder of a timer has thrown it away.
+    /// Notes that a timer has been cancelled. Its entry stays in the heap for now.
     pub fn forget(&mut self) {
         self.forgotten += 1;
     }
@@ -73,7 +73,7 @@ impl Timers {
         self.heap.peek().map(|Reverse(entry)| *entry)
     }
 
-    /// What a timer stands for. Looks at all: asked seldom.
+    /// Returns the alarm of a timer. This scans the whole heap, but is rarely needed.
     pub fn alarm(&self, timer: TimerId) -> Option<Alarm> {
         self.heap.iter().find(|Reverse((_, of, _))| *of == timer).map(|Reverse((.., alarm))| *alarm)
     }
@@ -82,7 +82,7 @@ impl Timers {
         self.heap.pop();
     }
 
-    /// Drops forgotten deadlines from the front, and everywhere once they are the majority.
+    /// Removes cancelled timers from the top of the heap, and from the whole heap once they are the majority.
     pub fn tidy(&mut self, is_valid: impl Fn(Time, TimerId, Alarm) -> bool) {
         while let Some((at, timer, alarm)) = self.first() {
             if is_valid(at, timer, alarm) {

@@ -1,11 +1,11 @@
-//! Replay files: what an engine was told, as plain lines, and a stepper through it.
+//! Replay files, which record the input of an engine as text, and a stepper that replays them.
 //!
 //! ```text
-//! # definitions, each supervisor before its children; times in milliseconds; what is not said is OTP's default
+//! # Definitions: each supervisor before its children. Times are in milliseconds; defaults are OTP's.
 //! supervisor acs strategy=rest_for_one intensity=3 period=10
 //! worker acs/naming key=0 probe within=5000
 //! worker acs/log key=1 restart=transient shutdown=infinity
-//! # then events at times
+//! # Input events, each with its time.
 //! at 0 request 1 acs add_tree seed=7
 //! at 3 started 1
 //! at 9 failed 2 ended code:1
@@ -13,8 +13,8 @@
 //! at 25 tick
 //! ```
 //!
-//! `add_tree` and `apply` take the definitions below their own name, `start_child NAME` those below `@REQUEST/NAME`. Paths have no
-//! blanks in them. Everything the engine does follows from such a file.
+//! `add_tree` and `apply` use the definitions below the tree's name, and `start_child NAME` uses those below
+//! `@REQUEST/NAME`. Paths contain no spaces. Such a file fully determines what the engine does.
 
 mod read;
 
@@ -26,17 +26,17 @@ use crate::spec::{
 use crate::{Effect, Engine, Time};
 use std::fmt::{self, Display, Write};
 
-/// Events at times, in order.
+/// A recorded sequence of input events.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Replay {
-    /// When, and what.
+    /// The input events in order, each with its time.
     pub events: Vec<(Time, Event)>,
 }
 
-/// A line that cannot be read.
+/// An error in a line of a replay file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplayError {
-    /// Number of the line, from 1.
+    /// The line number, counted from 1.
     pub line: usize,
     /// What is wrong with it.
     pub problem: String,
@@ -50,27 +50,27 @@ impl Display for ReplayError {
 
 impl std::error::Error for ReplayError {}
 
-/// Goes through a replay, one event at a time.
+/// An iterator that feeds a replay to an engine, one input event at a time.
 #[derive(Debug)]
 pub struct Stepper {
-    /// As it is after the steps made.
+    /// The engine, in its state after the steps so far.
     pub engine: Engine,
     events: std::vec::IntoIter<(Time, Event)>,
 }
 
-/// One step: what the engine was told, and what it did.
+/// One step of a replay: an input event and its effects.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Step {
-    /// When it happened.
+    /// The time of the input event.
     pub at: Time,
-    /// What it was told.
+    /// The input event.
     pub event: Event,
-    /// What it did.
+    /// The effects that the engine produced.
     pub effects: Vec<Effect>,
 }
 
 impl Stepper {
-    /// At the beginning.
+    /// Creates a stepper with a new engine, positioned before the first event.
     pub fn new(replay: Replay) -> Stepper {
         Stepper { engine: Engine::new(), events: replay.events.into_iter() }
     }
@@ -106,7 +106,7 @@ impl Display for Replay {
     }
 }
 
-/// One event as it stands in a replay file, without its time.
+/// Formats an input event as in a replay file, without its time.
 pub fn line_of(event: &Event) -> String {
     match event {
         Event::Started { generation } => format!("started {}", generation.0),

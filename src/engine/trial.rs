@@ -20,7 +20,7 @@ pub const MIN_UPTIME: Duration = Duration::from_secs(1);
 /// The trial is over when one process has been ready for this long.
 const PROBATION: Duration = Duration::from_secs(10);
 
-/// How far a child is in its trial.
+/// The stage of a child's trial.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Trial {
     /// It is not on trial.

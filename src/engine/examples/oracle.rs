@@ -1,11 +1,11 @@
-//! The conformance runner: reads supervision scenarios (one JSON object per line), lets the engine decide, prints one
-//! trace per scenario in the form of the OTP oracle.
+//! The conformance runner. It reads supervision scenarios (one JSON object per line), runs each against the
+//! engine, and prints its trace in the format recorded from OTP.
 //!
 //! ```text
 //! cargo run -q --release -p woodward-engine --example oracle -- [--shuffle SEED] SCENARIOS.jsonl > traces.jsonl
 //! ```
 //!
-//! With `--shuffle` the outcomes of what the engine asks for are delivered late and in random order.
+//! With `--shuffle`, the outcomes of effects are delivered late and in random order.
 
 #[path = "../tests/common/oracle.rs"]
 mod oracle;

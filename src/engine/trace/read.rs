@@ -1,4 +1,4 @@
-//! Reading replay files.
+//! Parses replay files.
 
 use super::{AUTO, EXHAUSTED, REASONS, RESTARTS, Replay, ReplayError, STRATEGIES, value_of};
 use crate::Time;
@@ -11,7 +11,7 @@ use std::collections::HashMap;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// Definitions not yet used: path, keys, is a supervisor.
+/// Definitions that no request has used yet: the path, its keys, and whether it is a supervisor.
 type Definitions<'a> = Vec<(&'a str, Keys<'a>, bool)>;
 
 impl FromStr for Replay {
@@ -39,7 +39,7 @@ impl FromStr for Replay {
     }
 }
 
-/// `name=value` and flags.
+/// The `name=value` pairs and flags of one line.
 struct Keys<'a>(HashMap<&'a str, &'a str>);
 
 impl<'a> Keys<'a> {
@@ -100,7 +100,7 @@ fn read_event(words: &[&str], definitions: &mut Definitions<'_>) -> Result<Event
                 ["too_late"] => FailedStart::TooLate,
                 ["child"] => FailedStart::Child,
                 ["ended", exit] => FailedStart::Ended(read_exit(exit)?),
-                _ => return Err("a failed start is error, too_late, child or ended EXIT".into()),
+                _ => return Err("the reason for a failed start must be error, too_late, child or ended EXIT".into()),
             };
             Event::Failed { generation: generation(g)?, why }
         }
@@ -269,7 +269,7 @@ fn backoff(keys: &Keys<'_>) -> Result<Option<Backoff>, String> {
             jitter_percent: number(jitter)?,
             reset_after: time(reset_after)?,
         })),
-        _ => Err("backoff is immediate,first,factor,max,jitter,reset_after".into()),
+        _ => Err("backoff must have the form immediate,first,factor,max,jitter,reset_after".into()),
     }
 }
 
@@ -282,7 +282,7 @@ fn worker(keys: &Keys<'_>) -> Result<Worker, String> {
             exhausted: value_of(EXHAUSTED, exhausted)?,
             retry_after: after.first().map(|ms| number(ms)).transpose()?.map(Duration::from_millis),
         }),
-        _ => return Err("limit is intensity,period,exhausted[,retry_after]".into()),
+        _ => return Err("limit must have the form intensity,period,exhausted[,retry_after]".into()),
     };
     let statuses =
         |name: &str| keys.list(name).into_iter().map(read_status).collect::<Result<Vec<Status>, String>>();
