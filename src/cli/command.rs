@@ -76,6 +76,7 @@ pub(super) fn run(args: Args) -> ExitCode {
     }))
 }
 
+/// Parses the value of `--signals`.
 pub(super) fn reach(text: &str) -> Result<Reach, String> {
     match text {
         "tree" => Ok(Reach::Tree),
@@ -85,6 +86,7 @@ pub(super) fn reach(text: &str) -> Result<Reach, String> {
     }
 }
 
+/// Parses the `FROM:TO` value of `--rewrite`. A `TO` of 0 drops the signal.
 pub(super) fn rewrite(text: &str) -> Result<(u8, u8), String> {
     let (from, to) = text.split_once(':').ok_or("expected FROM:TO")?;
     Ok((signal(from)?, if to == "0" { 0 } else { signal(to)? }))

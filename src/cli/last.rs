@@ -121,7 +121,7 @@ pub fn locate<'a>(known: &'a [Last], asked: &str) -> Result<(&'a Last, String), 
         }
         several => {
             let several = resolve::listed(several);
-            Err(Failure::usage(format!("cannot resolve {asked}: it matches several paths:{several}"))
+            Err(Failure::usage(format!("{asked} is ambiguous; it matches:{several}"))
                 .hint("use a longer path"))
         }
     }

@@ -1,4 +1,4 @@
-//! Which daemon a verb talks to.
+//! Selects the daemons that a command talks to.
 
 use std::path::PathBuf;
 
@@ -8,7 +8,7 @@ use crate::control::places::Host;
 use crate::report::{Code, Failure, say};
 use crate::settings::{self, Settings};
 
-/// The choice every verb has that talks to a daemon.
+/// The `--socket` option of every command that talks to a daemon.
 #[derive(clap::Args)]
 pub struct Target {
     /// The daemon's socket [default: $WOODWARD_SOCKET, or all daemons]
@@ -17,34 +17,35 @@ pub struct Target {
 }
 
 impl Target {
-    /// All there are.
+    /// Selects all daemons, unless `WOODWARD_SOCKET` is set.
     pub fn any() -> Target {
         Target { socket: None }
     }
 
-    /// The daemon at this socket.
+    /// Selects the daemon at this socket.
     pub fn at(socket: PathBuf) -> Target {
         Target { socket: Some(socket) }
     }
 
-    /// The daemons there are; at least one.
+    /// Returns a client for the selected daemons. Fails if there is none.
     pub fn client(&self) -> Result<Client, Failure> {
         Ok(Client::find(self.socket().as_deref(), &host())?)
     }
 
-    /// Whether one daemon was named, by its socket.
+    /// Returns whether a socket was given, by `--socket` or `WOODWARD_SOCKET`.
     pub fn is_settled(&self) -> bool {
         self.socket().is_some()
     }
 
-    /// The one socket that was named.
+    /// Returns the socket given by `--socket` or `WOODWARD_SOCKET`.
     pub fn socket(&self) -> Option<PathBuf> {
         let given = || std::env::var_os("WOODWARD_SOCKET").filter(|value| !value.is_empty());
         self.socket.clone().or_else(|| given().map(PathBuf::from))
     }
 }
 
-/// Where this user's daemons are. Settings that cannot be read keep nobody from looking: then the defaults hold.
+/// Returns the directories in which this user's daemons are found. If the settings cannot be read, prints a
+/// warning and uses the defaults.
 pub fn host() -> Host {
     let settings = settings::load(&[]).map_or_else(
         |refused| {
@@ -58,12 +59,13 @@ pub fn host() -> Host {
     Host::here(&settings)
 }
 
-/// For what is about all daemons: which of them say nothing.
+/// Warns about daemons that do not respond, for a command that covers all daemons. `what` states the
+/// consequence.
 pub fn warn_if_silent(client: &Client, what: &str) {
     warn_of(client.silent(), what);
 }
 
-/// The same for who has heard so by itself.
+/// Like [`warn_if_silent`], for a caller that already has the error.
 pub fn warn_of(silent: Option<&Problem>, what: &str) {
     let Some(silent) = silent else { return };
     silent.error.lines().for_each(|error| say(format_args!("warning: {error}; {what}")));
@@ -72,8 +74,8 @@ pub fn warn_of(silent: Option<&Problem>, what: &str) {
     }
 }
 
-/// What each of several daemons answers. One that has gone away since it was found is named, and keeps nobody from hearing of the
-/// others.
+/// Queries several daemons and collects their responses. A daemon that has become unreachable only causes a
+/// warning, unless no daemon responds.
 pub fn hear_each<Q, T>(
     questions: impl IntoIterator<Item = Q>,
     what: &str,
@@ -114,7 +116,8 @@ impl From<Problem> for Failure {
     }
 }
 
-/// JSON from a daemon that cannot be read: another version, or no woodward at all.
+/// Returns the error for a response that cannot be parsed. It comes from another version of woodward, or from
+/// another program.
 pub fn misread(error: &serde_json::Error) -> Problem {
     Problem::new(75, format!("cannot parse the daemon's response: {error}"))
 }

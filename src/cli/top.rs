@@ -1,11 +1,12 @@
-//! `woodward top`: the living tree in the terminal.
+//! `woodward top`: an interactive, live view of the trees in the terminal.
 //!
 //! ```text
-//! daemons ─ rows, usage, each second ─► Board (what is seen, selected, asked) ─► draw
-//! keys ───────────────────────────────────┘     └─ a verb that was confirmed ─► daemon
+//! daemons ─ status and usage, every second ─► Board (rows, selection, mode) ─► draw
+//! keys ─────────────────────────────────────────┘     └─ confirmed command ─► daemon
 //! ```
 //!
-//! Whatever waits, for keys or for a daemon, is a thread of its own: a daemon that hangs holds up no key.
+//! Reading keys and querying daemons happen on separate threads, so a hung daemon does not block the
+//! keyboard.
 
 mod board;
 mod daemons;
@@ -37,7 +38,7 @@ use crate::os::clock;
 use crate::record::why::Why;
 use crate::report::{self, Code, Failure};
 
-/// Between two looks at the daemons.
+/// The time between two polls of the daemons.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Monitor and control services interactively
@@ -51,12 +52,13 @@ pub struct Args {
     target: Target,
 }
 
-/// Shows it until a person has seen enough.
+/// Runs the command until the user quits.
 pub fn run(args: Args) -> ExitCode {
     report::end(top(&args.target))
 }
 
-/// Where the daemons are. Settings are read once: what they have to say would spoil the picture.
+/// Where to find the daemons. The settings are read only once, because their warnings would corrupt the
+/// screen.
 struct Place {
     socket: Option<PathBuf>,
     host: Host,
@@ -72,18 +74,18 @@ impl Place {
     }
 }
 
-/// What changes the picture.
+/// A message to the UI thread.
 enum News {
     Terminal(std::io::Result<Event>),
-    /// All that answered, and why others did not.
+    /// The children of all daemons that responded, and the error for those that did not.
     Children(Vec<Child>, Option<String>),
-    /// What came of an action.
+    /// The result of an action, as lines of text.
     Outcome(Vec<String>),
 }
 
 fn top(target: &Target) -> Result<Code, Failure> {
     let place = Place { socket: target.socket(), host: target::host() };
-    // Without a daemon there is nothing to show: said where it can be read.
+    // Fail before taking over the terminal if there is no daemon, so that the error stays readable.
     place.client()?;
     let mut terminal = ratatui::try_init().map_err(|error| {
         Failure::new(Code::Failed, format!("cannot use this terminal: {error}"))
@@ -96,18 +98,20 @@ fn top(target: &Target) -> Result<Code, Failure> {
     outcome.map(|()| Code::Done)
 }
 
-/// Ends the program when its terminal is gone. SIGHUP would, if whoever started it did not have it ignored; `crossterm` then
-/// tries to read for ever, with a whole processor.
+/// Exits the process when its terminal goes away.
+///
+/// SIGHUP normally does that, but it may be ignored by inheritance. `crossterm` would then retry reading
+/// forever and use a whole CPU.
 fn end_with_terminal() {
     let input = std::io::stdin();
-    // As `crossterm` chooses it.
+    // Choose the terminal in the same way as `crossterm`.
     let terminal = match input.is_terminal() {
         true => input.as_fd().try_clone_to_owned(),
         false => File::open("/dev/tty").map(OwnedFd::from),
     };
     let Ok(terminal) = terminal else { return };
     std::thread::spawn(move || {
-        // Asked for nothing, it tells of the end only.
+        // With no events requested, `poll` reports only a hangup or an error.
         let mut gone = [PollFd::new(terminal.as_fd(), PollFlags::empty())];
         while poll(&mut gone, PollTimeout::NONE) == Err(Errno::EINTR) {}
         std::process::exit(Code::Failed.number().into());
@@ -133,7 +137,7 @@ fn watch(
     });
     let mut outcomes = VecDeque::new();
     while !board.is_over() {
-        // Who has gone on to something else meanwhile is not disturbed at it.
+        // Hold back the result while the user is typing, confirming or reading.
         if board.mode == Mode::Choosing
             && let Some(told) = outcomes.pop_front()
         {
@@ -149,7 +153,7 @@ fn watch(
                     board.tell(vec![format!("{} {}: waiting for the daemon", action.verb, action.path)]);
                     let (place, news, look_now) = (place.clone(), news.clone(), look_now.clone());
                     std::thread::spawn(move || {
-                        // Nobody is there any more after the last key.
+                        // The receivers are gone once the user has quit.
                         let _ = news.send(News::Outcome(carry_out(&place, &action)));
                         let _ = look_now.send(());
                     });
@@ -157,14 +161,14 @@ fn watch(
             }
             Ok(News::Children(children, away)) => board.look(children, away),
             Ok(News::Outcome(told)) => outcomes.push_back(told),
-            // How long things have lasted is drawn anew.
+            // Redraw anyway, to update the durations.
             Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {}
         }
     }
     Ok(())
 }
 
-/// Looks at the daemons again and again, sooner if that is wanted.
+/// Polls the daemons at every refresh interval, and immediately when `wanted` receives a message.
 fn look(place: &Place, news: &Sender<News>, wanted: &Receiver<()>) {
     let mut daemons = match Daemons::new(place) {
         Ok(daemons) => daemons,
@@ -180,7 +184,7 @@ fn look(place: &Place, news: &Sender<News>, wanted: &Receiver<()>) {
     }
 }
 
-/// What came of it, in a line; of a question all lines.
+/// Performs an action and returns its result. That is one line, except for `why`.
 fn carry_out(place: &Place, action: &Action) -> Vec<String> {
     let answer = || -> Result<Vec<String>, Failure> {
         let client = place.client()?;

@@ -1,4 +1,4 @@
-//! `woodward trees`: the tree files of this host.
+//! `woodward trees`: lists the tree files installed on this host.
 
 use std::process::ExitCode;
 
@@ -14,7 +14,7 @@ use crate::settings;
 #[derive(clap::Args)]
 pub struct Args {}
 
-/// Lists them.
+/// Runs the command.
 pub fn run(_: &Args) -> ExitCode {
     report::end(list())
 }

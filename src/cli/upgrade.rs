@@ -1,4 +1,4 @@
-//! `woodward upgrade`.
+//! `woodward upgrade`: switches running daemons and keepers to a new binary.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use crate::control::message::Daemon;
 use crate::os::clock;
 use crate::report::{Code, Failure, end, print, say};
 
-/// Between two looks at whether the new one answers.
+/// The time between two checks of whether the new daemon responds.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// How long the new daemon may take to answer, unless `--timeout` is given.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -31,7 +31,7 @@ pub struct Args {
     target: Target,
 }
 
-/// Upgrades every daemon there is, one after the other.
+/// Runs the command. The selected daemons are upgraded one after the other.
 pub fn run(args: Args) -> ExitCode {
     end(upgrade(&args))
 }
@@ -60,7 +60,7 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
         if let Err(problem) = asked
             && lives()
         {
-            // It goes on as it was, and keeps no other from going over.
+            // The daemon refused and keeps running unchanged. The other daemons are still upgraded.
             left_out(problem.into());
             continue;
         }
@@ -79,14 +79,14 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
         let (before, after) = (&endpoint.daemon.woodward, &daemon.woodward);
         print(&format!("{trees}: woodward {before} replaced by {after}, daemon pid {}\n", daemon.pid));
     }
-    // One that hangs was not even asked.
+    // A daemon that does not respond was not upgraded.
     if let Some(silent) = client.silent() {
         left_out(silent.clone().into());
     }
     Ok(code)
 }
 
-/// The daemon that follows this one.
+/// Waits for the daemon that replaces this one. Returns `None` after `timeout`.
 fn successor(client: &Client, endpoint: &Endpoint, timeout: Duration) -> Option<Daemon> {
     let end = clock::now() + timeout;
     while clock::now() < end {

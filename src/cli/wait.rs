@@ -19,9 +19,9 @@ use crate::record::format::{is_within, parent, printable, span};
 use crate::report::{self, Code, Failure};
 use crate::runtime::view::{Row, State};
 
-/// A command says what it is waiting for after this time.
+/// The time after which a command reports what it is waiting for.
 const QUIET_TIME: Duration = Duration::from_secs(2);
-/// How often the daemon is queried from then on.
+/// The time between two queries of the daemon, once [`QUIET_TIME`] has passed.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A query that takes longer counts as unanswered.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -47,7 +47,7 @@ enum Subject {
     Paths(PathBuf, Vec<String>),
 }
 
-/// Watches a command until this value is dropped.
+/// Enforces the timeout of a command and reports what it is waiting for, until this value is dropped.
 pub(super) struct Wait {
     subject: Arc<Mutex<Option<Subject>>>,
     /// The threads exit when their channels are closed.
@@ -185,7 +185,7 @@ impl Subject {
     }
 }
 
-/// Describes what holds up the children at and below `paths`.
+/// Describes what the children at and below `paths` are waiting for.
 fn awaited(rows: &[Row], paths: &[String]) -> String {
     let index = Rows::new(rows);
     let is_meant = |row: &&Row| paths.is_empty() || paths.iter().any(|path| is_within(&row.path, path));

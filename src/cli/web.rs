@@ -1,4 +1,4 @@
-//! `woodward web`: the console, and its accounts.
+//! `woodward web`: serves the web console and manages its accounts.
 
 use std::io::{BufRead, IsTerminal};
 use std::path::{Path, PathBuf};
@@ -59,7 +59,7 @@ pub struct Args {
     target: Target,
 }
 
-/// Does it.
+/// Runs the command.
 pub fn run(args: Args) -> ExitCode {
     report::end(web(args))
 }
@@ -131,7 +131,7 @@ fn serve(
     }
     let proxy = proxy(settings)?;
     let host = Host::here(settings);
-    // With a socket of its own the daemon may be any daemon, so its history is only known through `--state`.
+    // An explicit socket may belong to any daemon, so its history can only be found through `--state`.
     let history = (socket.is_none() || state.is_some()).then(|| -> History {
         let host = host.clone();
         Arc::new(move |running| {
@@ -148,7 +148,7 @@ fn serve(
         };
         let access = Access::new(entry, proxy, &settings.web_names, certificate.is_some(), own);
         report::print(&link);
-        // Whoever started it may not want to know.
+        // There may be no service manager to notify.
         let _ = sd_notify::notify(&[NotifyState::Ready]);
         let served = server::serve(connections, access, Live::with_history(socket, host, history)).await;
         served.map_err(|error| Failure::new(Code::Failed, format!("cannot continue serving: {error}")))?;
@@ -206,7 +206,8 @@ fn own_name() -> String {
     own.map_or_else(|| "you".to_owned(), |user| user.name)
 }
 
-/// The first line of standard input; at a terminal it is asked for and not shown.
+/// Reads a password from the first line of standard input. On a terminal, prompts for it and turns off the
+/// echo.
 fn password(name: &str) -> Result<String, Failure> {
     let input = std::io::stdin();
     let cannot = |why: &dyn std::fmt::Display| {

@@ -1,4 +1,4 @@
-//! `woodward why`.
+//! `woodward why`: explains the state of a service from its latest incident.
 
 use std::borrow::Cow;
 use std::path::PathBuf;
@@ -40,7 +40,7 @@ pub struct Args {
     target: Target,
 }
 
-/// Explains it.
+/// Runs the command.
 pub fn run(args: Args) -> ExitCode {
     report::end(match args.paths.as_slice() {
         [] | [_] => why(&args, args.paths.first().map(String::as_str), &mut |why| print(&args, why)),
@@ -105,7 +105,7 @@ fn why(args: &Args, asked: Option<&str>, output: Output<'_>) -> Result<Code, Fai
         None => foremost(&client)?,
     };
     let why: Why = client.get(endpoint, &format!("/v1/why?path={}&zone={zone}", encode(&path)))?;
-    // What is recorded here of a tree that has moved away does not say how it is now.
+    // If the tree has moved to another node, the local history does not describe its current state.
     if !args.json
         && !args.svg
         && let Some((name, line)) = cluster::place(&client, endpoint, &path)
@@ -118,7 +118,7 @@ fn why(args: &Args, asked: Option<&str>, output: Output<'_>) -> Result<Code, Fai
     Ok(Code::Done)
 }
 
-/// Whom it is about when nobody is named, of all trees.
+/// Chooses the path to explain when none is given, across all daemons.
 fn foremost(client: &Client) -> Result<(&Endpoint, String), Failure> {
     const MISSING: &str = "its trees may have more urgent problems";
     warn_if_silent(client, MISSING);
@@ -127,23 +127,24 @@ fn foremost(client: &Client) -> Result<(&Endpoint, String), Failure> {
         let facts: Vec<FactLine> = client.get(endpoint, "/v1/events?n=2000")?;
         Ok(subject(&rows, &steady(facts)).map(|subject| (endpoint, subject)))
     })?;
-    // What needs somebody comes first, then what happened last; of several the first.
+    // Prefer the most urgent problem, then the most recent event, then the first daemon.
     let rank = |(_, subject): &(&Endpoint, Subject)| (subject.urgent, subject.at);
     let most = told.into_iter().flatten().rev().max_by_key(rank);
     most.map(|(endpoint, subject)| (endpoint, subject.path))
         .ok_or_else(|| Failure::usage("cannot explain anything: no tree is running").hint("woodward status"))
 }
 
-/// Whom to explain.
+/// A candidate for the path to explain.
 struct Subject {
-    /// How much it needs somebody; 0: not at all.
+    /// How urgently it needs an operator, where 0 means not at all.
     urgent: u8,
-    /// Since when it is so, or when it happened: milliseconds since 1970, UTC.
+    /// The time of its last state change or event, in milliseconds since the Unix epoch.
     at: u64,
     path: String,
 }
 
-/// What needs somebody first; else the one to whom something happened last that was no calm start; else the tree.
+/// Chooses the child to explain. In order of preference, this is the most urgent problem, the latest failure,
+/// restart or manual stop, or the tree itself.
 fn subject(rows: &[Row], facts: &[FactLine]) -> Option<Subject> {
     let conditions = Conditions::of(rows.iter().map(Cow::Borrowed), clock::wall());
     let urgent = |row: &Row| match (conditions.get(row).condition, row.state) {
@@ -161,7 +162,7 @@ fn subject(rows: &[Row], facts: &[FactLine]) -> Option<Subject> {
         at: format::from_rfc3339(&row.since).unwrap_or(0),
         path: row.path.clone(),
     };
-    // Of equals the one that has been so for longest.
+    // Among equally urgent problems, choose the oldest.
     let first = rows.iter().filter(|row| urgent(row) > 0).map(needs);
     if let Some(first) = first.max_by_key(|subject| (subject.urgent, std::cmp::Reverse(subject.at))) {
         return Some(first);
@@ -187,8 +188,8 @@ fn print(args: &Args, why: &Why) -> Result<(), Failure> {
         return Ok(());
     }
     if !args.json {
-        // People and services have their words in it.
-        // Times of day as they were then: of summer, if it happened in summer.
+        // Times are shown with the UTC offset that applied during the incident. The text includes output of
+        // services and operators' messages, so control characters are neutralized.
         let begin = why.facts.first().map_or(why.at, |step| step.fact.at);
         let text = Why { zone: clock::zone(begin), ..why.clone() }.text();
         let lines: Vec<_> = text.lines().map(|line| format::printable(line) + "\n").collect();
@@ -206,7 +207,8 @@ fn print_json(value: &impl serde::Serialize) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Perhaps a path of a tree whose own daemon does not run while others do.
+/// Handles a path that no running daemon knows. It may belong to a tree whose own daemon is down, in which
+/// case the history is used.
 fn of_another(
     args: &Args,
     client: &Client,
@@ -224,7 +226,8 @@ fn of_another(
     }
 }
 
-/// From the history, if there is one; that no daemon was reached is a failure all the same.
+/// Prints the explanation from the history, if there is one. Returns `failure` either way, because no daemon
+/// was reached.
 fn last_known(
     args: &Args,
     asked: Option<&str>,
@@ -237,7 +240,7 @@ fn last_known(
     let now = clock::wall();
     let (last, path) = match asked {
         Some(asked) => last::locate(&known, asked)?,
-        // Of the trees that ran last.
+        // Choose among the trees that ran most recently.
         None => {
             let latest = known.iter().filter(|last| last.seen == seen);
             let all = latest.filter_map(|last| Some((last, subject(&last.rows, last.facts())?)));

@@ -1,4 +1,5 @@
-//! What the server needs of a running daemon; the runtime's handle has it, and tests have one without processes.
+//! The interface between the server and a running daemon. The runtime's [`Handle`] implements it, and tests
+//! use an implementation without processes.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -24,11 +25,11 @@ use crate::runtime::faults::{Done, Fault, FaultError};
 use crate::runtime::view::{Row, View};
 use crate::runtime::{Closed, Handle, InstanceError, ServiceAction, ServiceActionError, Who};
 
-/// A running daemon.
+/// The operations that the server needs from a running daemon.
 pub trait DaemonApi: Clone + Send + Sync + 'static {
-    /// The published view; never waits.
+    /// Returns the published view. Never blocks.
     fn view(&self) -> Arc<View>;
-    /// Its rows, one after the other.
+    /// Calls `look` for each row of the view.
     fn each_row(&self, look: &mut dyn FnMut(&Row)) {
         self.view().rows().for_each(look);
     }
@@ -37,65 +38,69 @@ pub trait DaemonApi: Clone + Send + Sync + 'static {
         let view = self.view();
         json_array(|| view.rows().map(Cow::Borrowed), top, |path| self.dropped(path))
     }
-    /// Resolves when the view has all that was told so far.
+    /// Completes when the view reflects all input that the daemon has received so far.
     fn caught_up(&self) -> impl Future<Output = ()> + Send {
         std::future::ready(())
     }
-    /// The plans that run, without their workers and what is below their roots.
+    /// Returns the plans of the running trees, without their services and without anything below their roots.
     fn heads(&self) -> Vec<Arc<Plan>>;
-    /// The whole plan of the tree that `path` is in.
+    /// Returns the complete plan of the tree that contains `path`.
     fn plan_of(&self, path: &str) -> Option<Arc<Plan>>;
-    /// The paths of all planned workers.
+    /// Returns the paths of all services in the plans.
     fn planned_paths(&self) -> Vec<Arc<str>>;
-    /// The engine's clock.
+    /// Returns the current time on the engine's clock.
     fn now(&self) -> Time;
-    /// Facts about `path` and everything below it, oldest first.
+    /// Returns the events about `path` and everything below it, oldest first.
     fn facts(&self, path: &str) -> Vec<Arc<FactLine>>;
-    /// The same by the clock as it is now.
+    /// Like [`DaemonApi::facts`], with the times corrected for changes of the clock.
     fn steady_facts(&self, path: &str) -> Vec<Arc<FactLine>>;
-    /// All facts there are, of earlier daemons too, oldest first.
+    /// Returns all events, including those of earlier daemons, oldest first.
     fn history(&self) -> impl Future<Output = Vec<FactLine>> + Send;
-    /// Facts from now on.
+    /// Subscribes to future events.
     fn follow_facts(&self) -> Receiver<Arc<FactLine>>;
-    /// Resolves when [`DaemonApi::lines`] has what these children have written until now; none: all of them.
+    /// Completes when [`DaemonApi::lines`] includes everything that these children have written so far. An
+    /// empty list means all children.
     fn read_out(&self, paths: &[String]) -> impl Future<Output = ()> + Send;
-    /// The last `n` lines of these children and everything below them.
+    /// Returns the last `n` lines of output of these children and everything below them.
     fn lines(&self, paths: &[String], n: usize) -> Vec<Arc<Line>>;
     /// Returns where the output of these children and everything below them is stored.
     #[doc(hidden)]
     fn log_stores(&self, _paths: &[String]) -> impl Future<Output = Vec<Store>> + Send {
         std::future::ready(Vec::new())
     }
-    /// Lines from now on.
+    /// Subscribes to future lines of output.
     fn follow_lines(&self) -> Receiver<Arc<Line>>;
-    /// Lines of this child's output dropped so far; the view knows only how many there were at its last change.
+    /// Returns how many lines of this child's output have been dropped so far. The view only has the count as
+    /// of the child's last change.
     fn dropped(&self, path: &str) -> u64;
-    /// What a generation of `path` takes; `pid` is its main process.
+    /// Returns the memory usage of a generation of `path`, whose main process is `pid`.
     fn memory(&self, path: &str, generation: u64, pid: i32) -> Option<Memory>;
-    /// What a child uses, and what was counted of it; asks the kernel, so not from the runtime's thread.
+    /// Returns a child's resource usage and counters. This reads from the kernel and may block, so it must
+    /// not be called on the runtime's thread.
     fn usage(&self, row: &Row) -> ChildUsage {
         ChildUsage::of(row)
     }
-    /// Sends a signal to the main process of `path`, or has it reload.
+    /// Sends a signal to the main process of `path`, or makes the service reload.
     fn act(
         &self,
         path: &str,
         action: ServiceAction,
         who: Who,
     ) -> impl Future<Output = Result<(), ServiceActionError>> + Send;
-    /// Why `path` is as it is. `zone`: seconds east of Greenwich.
+    /// Explains the state of `path`. `zone` is the UTC offset in seconds.
     fn why(&self, path: &str, zone: i32) -> Why;
-    /// Does harm, if that is allowed.
+    /// Injects a fault, if chaos testing is enabled.
     fn inject(&self, fault: &Fault) -> Result<Done, FaultError>;
-    /// The processes of every generation, if chaos is allowed.
+    /// Returns the processes of every generation, if chaos testing is enabled.
     fn processes(&self) -> Result<Option<Vec<Members>>, FaultError>;
-    /// Asks the engine and waits for its one answer.
+    /// Sends a command to the engine and waits for its reply.
     fn request(&self, path: &str, verb: Verb, who: Who)
     -> impl Future<Output = Result<Reply, Closed>> + Send;
-    /// Ordered stop of everything, then woodward ends, keeper included. Without a `who` the keeper alone is told. A part of
-    /// another program does not end it.
+    /// Stops all services in order, then exits woodward including the keeper. Without `who`, only the keeper
+    /// is notified. A daemon embedded in another program ignores this.
     fn end(&self, _who: Option<Who>) {}
-    /// Applies a tree file, or every tree from where it was read last; `dry`: only says what would be done.
+    /// Applies a tree file or, without `file`, rereads the files of all trees. With `dry`, only reports what
+    /// would change.
     fn apply(
         &self,
         file: Option<PathBuf>,
@@ -103,7 +108,7 @@ pub trait DaemonApi: Clone + Send + Sync + 'static {
         dry: bool,
         who: Who,
     ) -> impl Future<Output = Result<Vec<Reload>, Refused>> + Send;
-    /// Applies anything else than a file.
+    /// Applies a change that does not come from a tree file, such as an undo or a `set`.
     fn change(
         &self,
         _wanted: Wanted,
@@ -112,7 +117,7 @@ pub trait DaemonApi: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<Vec<Reload>, Refused>> + Send {
         std::future::ready(Err(Refused::Closed))
     }
-    /// Stops a tree and takes it out of the daemon.
+    /// Stops a tree and removes it from the daemon.
     fn remove_tree(
         &self,
         _tree: String,
@@ -133,11 +138,12 @@ pub trait DaemonApi: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<Vec<Reload>, Refused>> + Send {
         std::future::ready(Err(Refused::Closed))
     }
-    /// What persons have set for a child while it ran, each key with what the files say.
+    /// Returns the limits of a child that were overridden by `woodward set`, each with its value in the tree
+    /// file.
     fn set_values(&self, _path: &str) -> Vec<(String, Option<String>)> {
         Vec::new()
     }
-    /// Makes an instance of a template and waits for the engine's one answer.
+    /// Starts an instance of a template and waits for the engine's reply.
     fn start_instance(
         &self,
         path: &str,

@@ -37,7 +37,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How many lines of output a failed start is reported with.
 const LAST_LINES: usize = 10;
 
-/// What the client asks for.
+/// The operation that the client requests.
 enum Request {
     Change(Wanted),
     Remove(String),
@@ -136,14 +136,14 @@ struct Run<H> {
     who: Who,
     facts: Receiver<Arc<FactLine>>,
     sender: mpsc::Sender<Bytes>,
-    /// Decides the HTTP status. It is `None` once the first line has been sent.
+    /// Sends the result that determines the HTTP status. It is `None` once the first line has been sent.
     accept: Option<oneshot::Sender<Result<(), Problem>>>,
     dry: bool,
     wait: bool,
-    /// Whether it also waits for the services that an earlier apply has started and that have not come up.
+    /// Whether to also wait for services that an earlier apply started and that have not come up.
     takes_over: bool,
     timeout: Option<Duration>,
-    /// When the timeout began to run.
+    /// The start of the timeout.
     began: Instant,
 }
 
@@ -151,7 +151,7 @@ struct Run<H> {
 struct Failure {
     problem: Problem,
     lines: Vec<Line>,
-    /// The apply itself left services down, so an undo would help.
+    /// Whether the apply itself left services down, so that an undo would help.
     calls_for_undo: bool,
     /// The service that failed, and a description of the failure that is still true after a rollback.
     culprit: Option<(String, String)>,
@@ -207,7 +207,8 @@ impl<H: DaemonApi> Run<H> {
         }
     }
 
-    /// Says where the failure of `path` can be examined. `why` would only describe the restored release.
+    /// Returns a hint for examining the failure of `path`. After a rollback, `why` would only describe the
+    /// restored configuration.
     fn hint_after_rollback(&self, path: &str) -> String {
         match self.daemon.view().row(path) {
             Some(_) => format!("find the cause with woodward events {path} and woodward logs {path}"),
@@ -227,7 +228,7 @@ impl<H: DaemonApi> Run<H> {
                 Request::Remove(tree) => daemon.remove_tree(tree, dry, who).await,
             }
         });
-        // A second receiver, because the events that follow the forecast must not be consumed here.
+        // Use a second receiver, because the events that follow the forecast must not be consumed here.
         let mut facts = self.facts.resubscribe();
         let mut first: Option<Arc<FactLine>> = None;
         let problem = loop {
@@ -291,7 +292,8 @@ impl<H: DaemonApi> Run<H> {
         outcomes
     }
 
-    /// Waits until the forecast has come true or cannot come true any more. Meanwhile it passes on the events of `trees`.
+    /// Waits until the forecast is fulfilled or can no longer be fulfilled. Meanwhile, forwards the events of
+    /// `trees`.
     async fn wait_for(
         &mut self,
         forecast: &Forecast,
@@ -365,7 +367,7 @@ impl<H: DaemonApi> Run<H> {
     }
 
     async fn pass_on_facts(&mut self, trees: &[String]) {
-        // Only those that are there now: a busy tree must not keep the outcome from being checked.
+        // Forward only the events queued now, so that a busy tree cannot delay checking the outcome.
         for _ in 0..self.facts.len() {
             if let Ok(fact) = self.facts.try_recv()
                 && trees.iter().any(|tree| is_within(&fact.path, tree))

@@ -1,5 +1,6 @@
-//! Verbs that change something: the request goes to the engine, its facts go to the asker as they happen, the outcome
-//! comes last. An asker that goes away stops the telling, not the work.
+//! Handles the commands that act on a child, such as `start` and `stop`. The request goes to the engine, its
+//! events are streamed to the client, and the outcome comes last. If the client disconnects, the work
+//! continues.
 
 mod promise;
 mod reload;
@@ -31,16 +32,17 @@ use crate::record::kinds::FactKind;
 use crate::runtime::view::State;
 use crate::runtime::{Closed, InstanceError, ServiceAction, ServiceActionError, Who};
 
-/// How often the view is checked while the outcome of a request is about to be known.
+/// How often the view is checked while a request waits for its outcome.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How often a start is checked for a dependency that will not come up.
 const BLOCKED_INTERVAL: Duration = Duration::from_millis(250);
-/// Whoever does not want to wait hears of a refusal all the same, which comes at once. After this time it is under way.
+/// How long a `no_wait` request waits for a refusal, which normally comes at once. After this time the
+/// request counts as accepted.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
-/// How many lines of output a failed start comes with.
+/// The number of output lines reported with a failed start.
 const LAST_LINES: usize = 5;
 
-/// What a person may want changed.
+/// A command that a client requests.
 #[derive(Debug)]
 enum Wish {
     Engine(&'static str, Verb),
@@ -49,7 +51,7 @@ enum Wish {
 }
 
 impl Wish {
-    /// Reads what the verb of the address and its query say.
+    /// Parses the command name from the URL and its query parameters.
     fn read<H: DaemonApi>(verb: &str, params: &mut Params, daemon: &H) -> Result<Wish, Problem> {
         Ok(match verb {
             "start" => match params.all_below("arg") {
@@ -86,7 +88,7 @@ impl Wish {
     }
 }
 
-/// `POST /v1/VERB?path=&text=&by=&wait=&only=&for=&arg.NAME=`.
+/// `POST /v1/COMMAND?path=&text=&by=&no_wait=&only=&for=&arg.NAME=`.
 pub(super) async fn ask<H: DaemonApi>(
     extract::State(server): extract::State<ServerState<H>>,
     Path(verb): Path<String>,
@@ -108,7 +110,7 @@ pub(super) async fn ask<H: DaemonApi>(
     Ok(response)
 }
 
-/// Why it was not done.
+/// Why a command was not carried out.
 enum Refused {
     Instance(InstanceError),
     ServiceAction(ServiceActionError),
@@ -120,7 +122,7 @@ impl From<Closed> for Refused {
     }
 }
 
-/// One who waits for an outcome.
+/// Runs one command and streams its progress to the client.
 struct Asker<H> {
     daemon: H,
     path: String,
@@ -147,7 +149,7 @@ impl<H: DaemonApi> Asker<H> {
         let promise = starts.then(|| Promise::new(verb, &self.path, &goes_along, &self.daemon.view()));
         self.say(&Step::Plan { path: self.path.clone(), goes_along, stays_up }).await;
 
-        // Before the request, so that its first fact is not missed.
+        // Subscribe before sending the request, so that its first event is not missed.
         let mut facts = self.daemon.follow_facts();
         let daemon = self.daemon.clone();
         let path = self.path.clone();
@@ -178,7 +180,7 @@ impl<H: DaemonApi> Asker<H> {
             tokio::select! {
                 biased;
                 fact = facts.recv() => match fact {
-                    // What is refused makes no fact.
+                    // A refused request produces no event, so any event means that it was accepted.
                     Ok(fact) if !wait && is_about(&fact, &concerned) => break None,
                     Ok(fact) => self.tell(&fact, &concerned, &mut told).await,
                     Err(broadcast::error::RecvError::Lagged(_)) => {}
@@ -190,7 +192,8 @@ impl<H: DaemonApi> Asker<H> {
                     if self.sender.is_closed() {
                         return;
                     }
-                    // One check could see the moment between two steps of another request.
+                    // Require two matching checks, because one could fall between two steps of another
+                    // request.
                     let before = blocked.take();
                     blocked = told.promise.as_ref().and_then(|promise| promise.blocked(&self.daemon.view()));
                     if blocked.is_some() && blocked == before {
@@ -214,7 +217,7 @@ impl<H: DaemonApi> Asker<H> {
             loop {
                 match facts.try_recv() {
                     Ok(fact) => self.tell(&fact, &concerned, &mut told).await,
-                    // What is left of too many is told all the same.
+                    // Some events were lost; still forward the remaining ones.
                     Err(TryRecvError::Lagged(_)) => {}
                     Err(TryRecvError::Empty | TryRecvError::Closed) => break,
                 }
@@ -330,7 +333,7 @@ impl<H: DaemonApi> Asker<H> {
         Some(Problem { hint, ..Problem::new(1, format!("cannot {verb} {path}: {why}")) })
     }
 
-    /// What this generation said last. The next one may be talking already.
+    /// Returns the last output of this generation only. The next generation may already be writing.
     async fn last_lines(&self, path: &str, generation: u64) -> Vec<Line> {
         let path = [path.to_owned()];
         self.daemon.read_out(&path).await;
@@ -352,26 +355,27 @@ impl<H: DaemonApi> Asker<H> {
     }
 
     async fn say(&self, step: &Step) {
-        // An asker that went away is no error.
+        // A client that has disconnected is not an error.
         let _ = self.sender.send(follow::line(step)).await;
     }
 }
 
-/// Whether it is of one of these or below: of ten thousand facts about ten thousand siblings each is looked up once.
+/// Returns whether the event is about one of the `concerned` paths or a path below them. The set keeps this
+/// fast with ten thousand siblings.
 fn is_about(fact: &FactLine, concerned: &HashSet<String>) -> bool {
     is_below_any(&fact.path, concerned)
 }
 
-/// What the facts told so far mean for the outcome.
+/// What the events so far imply for the outcome.
 #[derive(Default)]
 struct OutcomeSoFar {
     /// What a start or restart still has to achieve.
     promise: Option<Promise>,
-    /// Path of the new instance.
+    /// The path of the new instance of a template.
     instance: Option<String>,
-    /// Who failed to start last, and which generation of it.
+    /// The path and generation of the last service that failed to start.
     failed: Option<(String, u64)>,
-    /// And why.
+    /// The reason for that failure.
     failure: Option<String>,
 }
 

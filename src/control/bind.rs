@@ -1,4 +1,5 @@
-//! The listening end: one daemon per socket, mode 0600 (0660 for a group that is let in), stale ones replaced.
+//! Binds the control socket. Only one daemon can listen on it, and a stale socket file is replaced. The mode
+//! is 0600, or 0660 if a group has access.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -11,34 +12,36 @@ use nix::unistd::{AccessFlags, Gid, access, chown};
 
 use crate::diagnostic::source::directory;
 
-/// Why there is no socket.
+/// Why the socket cannot be bound.
 #[derive(Debug, thiserror::Error)]
 pub enum BindError {
-    /// A daemon answers there: exit 75.
+    /// Another daemon is listening on the socket. The exit code is 75.
     #[error("cannot listen on {}: another woodward is already listening there, pid {pid}", .socket.display())]
     Running {
-        /// Path of the socket.
+        /// The path of the socket.
         socket: PathBuf,
-        /// The daemon (its keeper, if that holds the socket).
+        /// The PID of that daemon, or of its keeper if the keeper holds the socket.
         pid: i32,
     },
-    /// Something else has the name.
+    /// The path exists and is not a socket.
     #[error("cannot listen on {}: it exists and is not a socket", .0.display())]
     NotASocket(PathBuf),
-    /// Anything else.
+    /// Any other I/O error.
     #[error("cannot listen on {}: {source}", .socket.display())]
     Io {
-        /// Path of the socket.
+        /// The path of the socket.
         socket: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
-/// How often a socket may come or go under our hands: a daemon that is about to end removes its own, or is just being started.
+/// How often binding is tried. It can race with a daemon that is removing its socket on exit, or that is just
+/// starting.
 const ATTEMPTS: usize = 10;
 
-/// Listens on `socket`, for its owner and the members of `group`. A socket nobody answers on is removed first.
+/// Listens on `socket`, with access for its owner and the members of `group`. A stale socket file is removed
+/// first.
 pub fn bind(socket: &Path, group: Option<Gid>) -> Result<UnixListener, BindError> {
     let raced = |error: &BindError| {
         let BindError::Io { source, .. } = error else { return false };
@@ -54,8 +57,8 @@ pub fn bind(socket: &Path, group: Option<Gid>) -> Result<UnixListener, BindError
     last
 }
 
-/// Whether a daemon could listen on `socket`. Nothing is bound or removed: as long as it is not settled who becomes a keeper,
-/// another one's daemon may just be taking that place.
+/// Checks whether a daemon could listen on `socket`. Nothing is bound or removed, because the daemon of a
+/// competing `woodward run` may be binding it at this moment.
 pub(crate) fn look(socket: &Path) -> Result<(), BindError> {
     is_stale(socket)?;
     let io = |source| BindError::Io { socket: socket.to_owned(), source };
@@ -63,7 +66,8 @@ pub(crate) fn look(socket: &Path) -> Result<(), BindError> {
     access(&directory(socket), AccessFlags::W_OK | AccessFlags::X_OK).map_err(|error| io(error.into()))
 }
 
-/// Whether a daemon that is gone has left a socket there; that one answers is an error.
+/// Returns whether the path is a socket left behind by a daemon that has exited. Fails if a daemon is
+/// listening on it.
 fn is_stale(socket: &Path) -> Result<bool, BindError> {
     let io = |source| BindError::Io { socket: socket.to_owned(), source };
     match fs::symlink_metadata(socket) {
@@ -97,13 +101,13 @@ fn bind_once(socket: &Path, group: Option<Gid>) -> Result<UnixListener, BindErro
     Ok(listener)
 }
 
-/// Removes the socket file when dropped, unless another daemon has put its own there meanwhile.
+/// Removes the socket file when dropped, unless another daemon has replaced it in the meantime.
 pub(super) struct Unlink {
     socket: PathBuf,
     file: FileId,
 }
 
-/// Number and last change: the number alone may be given to the next file at once.
+/// The inode number and change time of a file. The inode number alone may be reused immediately.
 type FileId = (u64, i64, i64);
 
 fn file_id(socket: &Path) -> Option<FileId> {
@@ -112,7 +116,7 @@ fn file_id(socket: &Path) -> Option<FileId> {
 }
 
 impl Unlink {
-    /// For the file `listener` is bound to.
+    /// Creates a guard for the file that `listener` is bound to.
     pub(super) fn of(listener: &tokio::net::UnixListener) -> Option<Unlink> {
         let socket = listener.local_addr().ok()?.as_pathname()?.to_owned();
         let file = file_id(&socket)?;
@@ -123,7 +127,7 @@ impl Unlink {
 impl Drop for Unlink {
     fn drop(&mut self) {
         if file_id(&self.socket) == Some(self.file) {
-            // Nobody is left to be told; the next daemon removes it.
+            // An error cannot be reported here, and the next daemon removes a stale socket anyway.
             let _ = fs::remove_file(&self.socket);
         }
     }

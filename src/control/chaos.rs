@@ -1,4 +1,4 @@
-//! `/v1/chaos`: faults on purpose, and who is there. Only where the setting `chaos` is on.
+//! `/v1/chaos`: injects faults and lists the live processes. It requires the `chaos` setting.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::params::Params;
 use super::server::{ServerState, json, one};
 use crate::runtime::faults::{Fault, FaultError, Kind};
 
-/// `GET /v1/chaos`: the processes of every generation, `null` without control groups.
+/// `GET /v1/chaos`: returns the processes of every generation, or `null` without cgroups.
 pub(super) async fn processes<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     params: Params,
@@ -21,7 +21,7 @@ pub(super) async fn processes<H: DaemonApi>(
     Ok(json(StatusCode::OK, &server.daemon.processes().map_err(refused)?))
 }
 
-/// `POST /v1/chaos?path=&fault=&time=&pick=&seed=&n=`; `time` in milliseconds.
+/// `POST /v1/chaos?path=&fault=&time=&pick=&seed=&n=`: injects one fault. `time` is in milliseconds.
 pub(super) async fn inject<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,

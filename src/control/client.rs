@@ -1,8 +1,8 @@
-//! The other side: finds the daemons there are, asks them.
+//! The client of the control API: finds the running daemons and sends requests to them.
 //!
-//! A socket that is named settles it. Otherwise every socket in the caller's own directories and in
-//! `/run/woodward` is asked for its trees; the PATH then picks the daemon. Everything blocks: a small runtime of one
-//! thread drives the connections.
+//! If a socket is given, only that daemon is used. Otherwise every socket in the caller's own directories and
+//! in `/run/woodward` is queried for its trees, and the PATH argument selects the daemon. The methods of
+//! [`Client`] block, and drive the connections on a single-threaded runtime.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -24,33 +24,33 @@ use super::message::{Daemon, Found, Problem};
 use super::places::Host;
 use super::resolve;
 
-/// A daemon that does not answer a question within this time is taken for hung.
+/// A daemon that does not respond within this time is considered hung.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The same once another one has answered: what that one knows is not kept from a person any longer.
+/// The shorter timeout that applies once another daemon has responded, so that its answer is not held back.
 const TIMEOUT_BESIDE_OTHERS: Duration = Duration::from_secs(2);
-/// Between two attempts to connect to one that has more connections waiting than the kernel keeps.
+/// The time between two attempts to connect to a daemon whose listen backlog is full.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Exit code: wrong use, and what a daemon answers that does not have what is asked for.
+/// The exit code for a usage error, which a daemon also returns if it does not have the requested item.
 pub const MISSING: u8 = USAGE;
 const USAGE: u8 = 64;
-/// Exit code: no daemon reached.
+/// The exit code when no daemon could be reached.
 const NO_DAEMON: u8 = 69;
-/// Exit code: try again.
+/// The exit code for a temporary failure.
 const TRY_AGAIN: u8 = 75;
-/// Exit code: not permitted.
+/// The exit code when permission was denied.
 const NOT_PERMITTED: u8 = 77;
 
-/// A daemon that answered.
+/// A daemon that has responded.
 #[derive(Clone, Debug)]
 pub struct Endpoint {
-    /// Path of the socket.
+    /// The path of its socket.
     pub socket: PathBuf,
-    /// What the daemon says of itself.
+    /// The daemon's description of itself.
     pub daemon: Daemon,
 }
 
-/// All daemons that may be asked; at least one.
+/// A blocking client for one or more daemons.
 pub struct Client {
     runtime: Runtime,
     endpoints: Vec<Endpoint>,
@@ -58,7 +58,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Looks for daemons. `socket`: that one only.
+    /// Finds the running daemons, or only the one at `socket` if that is given. Fails if none responds.
     pub fn find(socket: Option<&Path>, host: &Host) -> Result<Client, Problem> {
         let runtime = Builder::new_current_thread()
             .enable_all()
@@ -68,27 +68,28 @@ impl Client {
         Ok(Client { runtime, endpoints, silent })
     }
 
-    /// Drives what asks by itself: [`ask`], [`open`].
+    /// Runs a future, such as [`ask`] or [`open`], to completion on the client's runtime.
     pub fn wait<F: Future>(&self, asks: F) -> F::Output {
         self.runtime.block_on(asks)
     }
 
-    /// The daemons found, in order of their sockets' names.
+    /// Returns the daemons that were found, sorted by socket name.
     pub fn endpoints(&self) -> &[Endpoint] {
         &self.endpoints
     }
 
-    /// What keeps a further daemon from answering, beside those that did: its trees may run, and nothing is known of them.
+    /// Returns the error for daemons that did not respond. Their trees may be running, but their state is
+    /// unknown.
     pub fn silent(&self) -> Option<&Problem> {
         self.silent.as_ref()
     }
 
-    /// Both, for those who ask by themselves.
+    /// Returns both [`Client::endpoints`] and [`Client::silent`], for callers that use the async functions.
     pub fn answers(&self) -> Answers {
         Answers { endpoints: self.endpoints.clone(), silent: self.silent.clone() }
     }
 
-    /// The one daemon and full path that `asked` means.
+    /// Resolves the PATH argument `asked` to one daemon and a full path.
     pub fn locate(&self, asked: &str) -> Result<(&Endpoint, String), Problem> {
         let mut all = Vec::new();
         let mut nearest = None;
@@ -97,14 +98,14 @@ impl Client {
             nearest = nearest.or(found.nearest);
             all.extend(found.paths.into_iter().map(|path| (endpoint, path)));
         }
-        // A full path is meant, whatever else ends like it elsewhere.
+        // An exact match wins over paths that merely end with the same components.
         if let Some(at) = all.iter().position(|(_, path)| path == asked.trim_matches('/')) {
             return Ok(all.swap_remove(at));
         }
         match all.len() {
             1 => Ok(all.swap_remove(0)),
             0 => {
-                // It may well be a path of the one that does not answer.
+                // The path may belong to the daemon that does not respond.
                 if let Some(silent) = &self.silent {
                     return Err(silent.clone());
                 }
@@ -122,7 +123,8 @@ impl Client {
         }
     }
 
-    /// The same for who changes something: while a daemon is silent, only a whole path is sure to mean nothing of that one.
+    /// Like [`Client::locate`], for commands that change something. While a daemon is not responding, only a
+    /// full path is accepted, because a suffix could also match one of that daemon's paths.
     pub fn locate_to_change(&self, asked: &str) -> Result<(&Endpoint, String), Problem> {
         let (endpoint, path) = self.locate(asked)?;
         match &self.silent {
@@ -133,19 +135,20 @@ impl Client {
         }
     }
 
-    /// Asks one daemon one question.
+    /// Sends a GET request to one daemon and parses the JSON response.
     pub fn get<T: DeserializeOwned>(&self, endpoint: &Endpoint, uri: &str) -> Result<T, Problem> {
         let answer = get(Method::GET, &endpoint.socket, uri);
         self.runtime.block_on(answer).map_err(|miss| miss.problem(&endpoint.socket))
     }
 
-    /// Asks one daemon for one thing to be done, which it does at once.
+    /// Sends a POST request that completes immediately, and parses the JSON response.
     pub fn post<T: DeserializeOwned>(&self, endpoint: &Endpoint, uri: &str) -> Result<T, Problem> {
         let answer = get(Method::POST, &endpoint.socket, uri);
         self.runtime.block_on(answer).map_err(|miss| miss.problem(&endpoint.socket))
     }
 
-    /// Reads answers of JSON lines, of several daemons at once, until all have ended or `line` gives an error.
+    /// Sends requests to several daemons at once, and calls `line` for each JSON line of their responses.
+    /// Returns when all responses have ended, or at the first error.
     pub fn stream(
         &self,
         method: &Method,
@@ -158,7 +161,7 @@ impl Client {
                 let (sender, method, socket) = (sender.clone(), method.clone(), endpoint.socket.clone());
                 tokio::spawn(async move {
                     if let Err(miss) = stream(method, &socket, &uri, &sender).await {
-                        // The receiver ends with the first error it gets.
+                        // The receiver is dropped after the first error, so this send may fail.
                         let _ = sender.send(Err(miss.problem(&socket))).await;
                     }
                 });
@@ -171,7 +174,7 @@ impl Client {
         })
     }
 
-    /// Waits, for those who ask again.
+    /// Sleeps for `time`, for use between polls.
     pub fn pause(time: Duration) {
         if let Ok(runtime) = Builder::new_current_thread().enable_time().build() {
             runtime.block_on(async { sleep(time).await });
@@ -179,22 +182,24 @@ impl Client {
     }
 }
 
-/// The daemons there are, at least one, for those who have a runtime. `socket`: that one only.
+/// Returns the running daemons, or only the one at `socket` if that is given. This is the async form of
+/// [`Client::find`].
 pub async fn find(socket: Option<&Path>, host: &Host) -> Result<Vec<Endpoint>, Problem> {
     look(socket, host).await.map(|answers| answers.endpoints)
 }
 
-/// Who answered, at least one, and why others did not.
+/// The daemons that responded, of which there is at least one, and the error for those that did not.
 #[derive(Clone, Debug, Default)]
 pub struct Answers {
-    /// Those that did, in order of their sockets' names.
+    /// The daemons that responded, sorted by socket name.
     pub endpoints: Vec<Endpoint>,
-    /// What keeps others from answering: their trees may run.
+    /// The error for the daemons that did not respond. Their trees may be running.
     pub silent: Option<Problem>,
 }
 
 impl Answers {
-    /// Those of `endpoints` that answered again; nobody is an error.
+    /// Keeps the endpoints whose result in `told` is a success, and adds the errors to `silent`. Fails if no
+    /// endpoint is left.
     pub fn without_silent<T>(&self, told: Vec<Result<T, Problem>>) -> Result<Answers, Problem> {
         let (mut endpoints, mut silent) = (Vec::new(), Vec::from_iter(self.silent.clone()));
         for (endpoint, answer) in self.endpoints.iter().zip(told) {
@@ -210,7 +215,7 @@ impl Answers {
     }
 }
 
-/// The same, with why others did not answer.
+/// Like [`find`], but also returns the error for daemons that did not respond.
 pub async fn look(socket: Option<&Path>, host: &Host) -> Result<Answers, Problem> {
     match socket {
         Some(socket) => {
@@ -221,7 +226,8 @@ pub async fn look(socket: Option<&Path>, host: &Host) -> Result<Answers, Problem
     }
 }
 
-/// Which of these answer now, and why the others do not: one may have begun to hang after it was found.
+/// Queries these daemons again, because one may have hung since it was found. Returns those that respond, and
+/// the error for the others.
 pub async fn hear(endpoints: &[&Endpoint]) -> (Vec<Endpoint>, Option<Problem>) {
     let (mut there, mut away) = (Vec::new(), Vec::new());
     for (socket, answer) in meet_all(endpoints.iter().map(|one| one.socket.clone()).collect()).await {
@@ -233,8 +239,8 @@ pub async fn hear(endpoints: &[&Endpoint]) -> (Vec<Endpoint>, Option<Problem>) {
     (there, together(away))
 }
 
-/// Asks them all one question at once, and gives what each says, in their order. As soon as one has answered, the others have little
-/// time left.
+/// Sends the same GET request to all daemons at once, and returns the results in the same order. Once one
+/// daemon has responded, the others get a shorter timeout.
 pub async fn ask_all<T: DeserializeOwned + Send + 'static>(
     endpoints: &[Endpoint],
     uri: &'static str,
@@ -244,17 +250,19 @@ pub async fn ask_all<T: DeserializeOwned + Send + 'static>(
     answers.into_iter().map(|(socket, answer)| answer.map_err(|miss| miss.problem(&socket))).collect()
 }
 
-/// Asks the daemon at `socket` one question.
+/// Sends one request to the daemon at `socket` and parses the JSON response.
 pub async fn ask<T: DeserializeOwned>(method: Method, socket: &Path, uri: &str) -> Result<T, Problem> {
     get(method, socket, uri).await.map_err(|miss| miss.problem(socket))
 }
 
-/// Asks the daemon at `socket` and hands over its answer as it comes; some come late.
+/// Sends a request to the daemon at `socket` and returns the response for streaming. There is no timeout,
+/// because some responses take long.
 pub async fn open(method: Method, socket: &Path, uri: &str) -> Result<Response<Incoming>, Problem> {
     send(method, socket, uri).await.map_err(|miss| miss.problem(socket))
 }
 
-/// Asks the daemon at `socket` and hands on the lines of its answer, until it ends or nobody wants them any more.
+/// Sends a request to the daemon at `socket` and forwards the lines of the response, until it ends or the
+/// receiver is dropped.
 pub async fn follow(
     method: Method,
     socket: &Path,
@@ -264,18 +272,18 @@ pub async fn follow(
     stream(method, socket, uri, lines).await.map_err(|miss| miss.problem(socket))
 }
 
-/// Hands on the lines of an answer, until it ends or nobody wants them any more.
+/// Forwards the lines of a response, until it ends or the receiver is dropped.
 pub async fn lines(answer: Response<Incoming>, lines: &mpsc::Sender<Result<String, Problem>>) {
-    // Whatever ends it is the end of who was there.
+    // An error only means that the daemon has gone away, which ends the stream too.
     let _ = hand_on(answer.into_body(), lines).await;
 }
 
-/// What is wrong with a daemon that somebody has waited for so long.
+/// Returns the error for a daemon that has not responded for `time`.
 pub async fn silent(socket: &Path, time: Duration) -> Problem {
     Miss::Silent(time, daemon_at(socket).await).problem(socket)
 }
 
-/// `text` as part of an address: everything but the letters of paths is escaped.
+/// Percent-encodes `text` for use in a URL. The characters that are common in paths stay as they are.
 pub fn encode(text: &str) -> String {
     let mut encoded = String::with_capacity(text.len());
     for byte in text.bytes() {
@@ -289,12 +297,12 @@ pub fn encode(text: &str) -> String {
     encoded
 }
 
-/// Why a question got no answer.
+/// Why a request failed.
 enum Miss {
     Connect(std::io::Error),
-    /// For so long; the daemon, if one can be told.
+    /// The daemon did not respond for this long. The second field is its PID, if known.
     Silent(Duration, Option<i32>),
-    /// It ended, or was replaced, before it had answered in full.
+    /// The daemon exited or was replaced before its response was complete.
     Gone,
     Broken(String),
     Refused(Problem),
@@ -338,7 +346,7 @@ impl Miss {
     }
 }
 
-/// Asks every socket for its trees.
+/// Queries every socket of the host for its trees.
 async fn look_around(host: &Host) -> Result<Answers, Problem> {
     let mut endpoints: Vec<Endpoint> = Vec::new();
     let mut others = Vec::new();
@@ -356,12 +364,12 @@ async fn look_around(host: &Host) -> Result<Answers, Problem> {
             if let Some(id) = one.daemon.trees.iter().find(|id| other.daemon.trees.contains(id)) {
                 let (one, other) = (one.socket.display(), other.socket.display());
                 let error = format!("{id} is ambiguous: both {one} and {other} have a tree with that id");
-                return Err(Problem::new(USAGE, error).hint("--socket PATH, or WOODWARD_SOCKET"));
+                return Err(Problem::new(USAGE, error).hint("choose one with --socket PATH or WOODWARD_SOCKET"));
             }
         }
     }
     if !endpoints.is_empty() {
-        // One that lets nobody in is another user's.
+        // A daemon that denies access belongs to another user, and is ignored.
         silent.retain(|problem| problem.code == TRY_AGAIN);
         return Ok(Answers { endpoints, silent: together(silent) });
     }
@@ -380,7 +388,7 @@ async fn look_around(host: &Host) -> Result<Answers, Problem> {
     }))
 }
 
-/// All of them in one, with the code and the hint of the first.
+/// Merges several problems into one, with the code and hint of the first.
 pub fn together(problems: Vec<Problem>) -> Option<Problem> {
     problems.into_iter().reduce(|first, next| Problem { error: first.error + "\n" + &next.error, ..first })
 }
@@ -389,8 +397,8 @@ async fn meet_all(sockets: Vec<PathBuf>) -> Vec<(PathBuf, Result<Endpoint, Miss>
     at_once(sockets, |socket| async move { meet(&socket).await }).await
 }
 
-/// Asks all at once, and gives their answers in the order of the sockets. As soon as one has answered, the others have little time
-/// left.
+/// Queries all sockets concurrently, and returns the results in the same order. Once one daemon has
+/// responded, the others get a shorter timeout.
 async fn at_once<T: Send + 'static, A: Future<Output = Result<T, Miss>> + Send + 'static>(
     sockets: Vec<PathBuf>,
     ask: impl Fn(PathBuf) -> A,
@@ -425,7 +433,8 @@ async fn at_once<T: Send + 'static, A: Future<Output = Result<T, Miss>> + Send +
     all
 }
 
-/// The daemon that listens there, if that is a process which a keeper replaces: a program with a tree inside is none.
+/// Returns the PID of the process that listens on `socket`, if it is a daemon that a keeper would replace.
+/// Returns `None` for a program that embeds woodward.
 async fn daemon_at(socket: &Path) -> Option<i32> {
     let pid = UnixStream::connect(socket).await.ok()?.peer_cred().ok()?.pid()?;
     let words = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
@@ -476,7 +485,8 @@ async fn hand_on(mut body: Incoming, lines: &mpsc::Sender<Result<String, Problem
     Ok(())
 }
 
-/// Whatever ends a connection on this host, if it is not what was said on it, is the end of who was there.
+/// Classifies a connection error. On a local socket, anything other than a parse error means that the daemon
+/// has gone away.
 fn broken(error: hyper::Error) -> Miss {
     if error.is_parse() && !error.is_incomplete_message() {
         Miss::Broken(error.to_string())
@@ -485,14 +495,14 @@ fn broken(error: hyper::Error) -> Miss {
     }
 }
 
-/// One request on a connection of its own; an answer that is no success becomes its [`Problem`].
+/// Sends one request on a new connection. An unsuccessful response is turned into its [`Problem`].
 async fn send(method: Method, socket: &Path, uri: &str) -> Result<Response<Incoming>, Miss> {
     if let Err(exceeded) = crate::input::limits::REQUEST_URL.check(uri.len()) {
         return Err(Miss::Refused(Problem::new(64, format!("cannot send the request: {exceeded}"))));
     }
     let stream = loop {
         match UnixStream::connect(socket).await {
-            // It is there, and has not looked at its connections for long.
+            // The daemon's listen backlog is full, because it has not accepted connections for a while.
             Err(error) if error.kind() == ErrorKind::WouldBlock => sleep(RETRY_DELAY).await,
             connected => break connected.map_err(Miss::Connect)?,
         }
@@ -572,7 +582,7 @@ mod tests {
             }
         });
         let _hangs = std::os::unix::net::UnixListener::bind(dir.path().join("a.sock")).unwrap();
-        // It has hung for so long that the kernel keeps no further connection for it.
+        // This daemon has hung for so long that its listen backlog is full.
         let full = dir.path().join("c.sock");
         let listener = socket(AddressFamily::Unix, SockType::Stream, SockFlag::SOCK_CLOEXEC, None).unwrap();
         bind(std::os::fd::AsRawFd::as_raw_fd(&listener), &UnixAddr::new(&full).unwrap()).unwrap();

@@ -1,8 +1,8 @@
-//! Who is in this container, and who only shares a directory with it: the containers of a Kubernetes pod have one
-//! `/dev/shm`, and may have volumes together.
+//! Tells processes in this container from those that only share a directory with it. The containers of a
+//! Kubernetes pod share `/dev/shm`, and may share volumes.
 //!
-//! Another container has its own PID namespace, so its processes have no number here; where a pod shares that as well
-//! (`shareProcessNamespace`), it still has its own root directory.
+//! Another container has its own PID namespace, so its processes have no PID here. If the pod shares that
+//! namespace too (`shareProcessNamespace`), the other container still has its own root directory.
 
 use std::fs::{self, File, TryLockError};
 use std::os::unix::fs::MetadataExt;
@@ -11,24 +11,24 @@ use std::path::Path;
 
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 
-/// Whether a daemon of another container answers on this socket.
+/// Returns whether a daemon in another container is listening on this socket.
 pub(super) fn is_of_another(socket: &Path) -> bool {
     let peer = UnixStream::connect(socket).ok().and_then(|stream| getsockopt(&stream, PeerCredentials).ok());
     peer.is_some_and(|peer| !is_here(peer.pid()))
 }
 
-/// Whether a keeper of another container has this run state.
+/// Returns whether a keeper in another container has locked this run state.
 pub(super) fn has_another(run: &Path) -> bool {
     let Ok(file) = File::open(run.join("keeper.pid")) else { return false };
     if !matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)) {
         return false;
     }
-    // The kernel lists the locks of processes that have a number here.
+    // The kernel lists only the locks of processes in this PID namespace.
     let (Ok(locks), Ok(meta)) = (fs::read_to_string("/proc/locks"), file.metadata()) else { return false };
     !holders(&locks, meta.ino()).any(is_here)
 }
 
-/// Of `/proc/locks`: the processes that hold a lock on the file with this number.
+/// Returns the PIDs that hold a lock on this inode, given the contents of `/proc/locks`.
 fn holders(locks: &str, inode: u64) -> impl Iterator<Item = i32> {
     let of = format!(":{inode}");
     locks.lines().filter_map(move |line| {
@@ -40,10 +40,10 @@ fn holders(locks: &str, inode: u64) -> impl Iterator<Item = i32> {
     })
 }
 
-/// `pid` as this process sees it: 0 is nobody in its namespace.
+/// Returns whether the process is in this container. A PID of 0 means that it is outside this PID namespace.
 fn is_here(pid: i32) -> bool {
     let root = |path: &str| fs::metadata(path).ok().map(|root| (root.dev(), root.ino()));
-    // Whose root may not be looked at is no reason to be taken for another container's.
+    // A process whose root directory cannot be inspected counts as local.
     pid != 0 && root(&format!("/proc/{pid}/root/")).is_none_or(|theirs| Some(theirs) == root("/"))
 }
 

@@ -1,8 +1,8 @@
-//! Facts and lines: what there is, and what comes, as JSON lines.
+//! Serves events and output lines: the stored ones as a JSON array, or a live stream of JSON lines.
 //!
-//! A follower has a task of its own that reads the record's broadcast and hands on whole batches. It holds no more than
-//! a few batches: a follower that does not read makes its own task wait, until the broadcast has gone past it; what it
-//! missed is then counted, in its stream ([`Dropped`]) and for the daemon. Nobody else waits for it.
+//! Each follower has its own task, which reads the record's broadcast channel and sends whole batches. It
+//! buffers only a few batches. If the follower does not read, only its own task waits, until the broadcast
+//! overtakes it. The missed items are then counted in its stream ([`Dropped`]) and in the daemon's total.
 
 use std::collections::HashMap;
 use std::pin::Pin;
@@ -27,13 +27,13 @@ use crate::record::Line;
 use crate::record::fact::FactLine;
 use crate::record::format::is_within;
 
-/// Batches a follower may lie behind before its task waits.
+/// The number of batches that a follower may fall behind before its task waits.
 const MAX_PENDING_BATCHES: usize = 4;
 
-/// Bytes after which a batch is handed on.
+/// The size in bytes at which a batch is sent.
 const BATCH_SIZE: usize = 64 * 1024;
 
-/// `GET /v1/events?path=&since=&n=&follow=`; `since` in milliseconds since 1970.
+/// `GET /v1/events?path=&since=&n=&follow=`. `since` is in milliseconds since the Unix epoch.
 pub(super) async fn events<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
@@ -45,9 +45,10 @@ pub(super) async fn events<H: DaemonApi>(
     params.finish()?;
     let top = one_or_all(&server.daemon, asked)?;
     let record = &server.daemon;
-    // First the receiver, then what there is: nothing falls between, and `seq` tells what came twice.
+    // Subscribe before reading the stored events, so that none is missed. Duplicates are recognized by `seq`.
     let receiver = record.follow_facts();
-    // A program that asks for all there is, and for the history, puts the times right itself, and tells facts by them.
+    // Without `follow`, times are not corrected for changes of the clock. A client that merges these events
+    // with the history identifies them by their times, and corrects those itself.
     let mut facts = if follow { record.steady_facts(&top) } else { record.facts(&top) };
     facts.retain(|fact| since.is_none_or(|since| fact.at >= since));
     facts.drain(..facts.len() - n.unwrap_or(usize::MAX).min(facts.len()));
@@ -60,7 +61,7 @@ pub(super) async fn events<H: DaemonApi>(
     Ok(stream(facts, receiver, wanted, server.dropped))
 }
 
-/// `GET /v1/logs?path=A,B&n=&follow=`; `n` is 10 when not given.
+/// `GET /v1/logs?path=A,B&n=&follow=`. The default for `n` is 10.
 pub(super) async fn logs<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
@@ -87,7 +88,7 @@ pub(super) async fn logs<H: DaemonApi>(
     Ok(stream(lines, receiver, wanted, server.dropped))
 }
 
-/// `GET /v1/logs/stores?path=A,B`.
+/// `GET /v1/logs/stores?path=A,B`: returns where the output of these services is stored.
 pub(super) async fn log_stores<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
@@ -105,20 +106,21 @@ fn full_paths<H: DaemonApi>(daemon: &H, asked: &str) -> Result<Vec<String>, Prob
     Ok(if tops.is_empty() { vec![String::new()] } else { tops })
 }
 
-/// Whether a follower who was shown `last` has not seen `line` of the same child yet.
+/// Returns whether `line` is new to a follower that was last shown the line `last` of the same child.
 pub(crate) fn comes_after(line: &Line, last: &Line) -> bool {
-    // What had no end yet when it was shown is told again when it has one.
+    // A line that was incomplete when it was shown is sent again once it is complete.
     let has_ended = line.seq == last.seq && line.text.len() > last.text.len();
-    // Numbers begin anew when an apply sends the output elsewhere, generations never do.
+    // Line numbers restart when an apply redirects the output, but generations always increase.
     line.generation > last.generation || line.seq > last.seq || has_ended && line.text.starts_with(&last.text)
 }
 
-/// As they are written: without their counts.
+/// Dereferences the `Arc`s, so that the items can be serialized.
 fn plain<T>(items: &[Arc<T>]) -> Vec<&T> {
     items.iter().map(|item| &**item).collect()
 }
 
-/// An answer of JSON lines: `first`, then what is `wanted` of what comes.
+/// Returns a response of JSON lines: the items in `first`, followed by the received items that `wanted`
+/// accepts.
 fn stream<T: Serialize + Send + Sync + 'static>(
     first: Vec<Arc<T>>,
     receiver: broadcast::Receiver<Arc<T>>,
@@ -131,7 +133,7 @@ fn stream<T: Serialize + Send + Sync + 'static>(
         for item in &first {
             batch.push(&**item);
         }
-        // Hand on at once, even nothing: the follower then knows that it is connected.
+        // Send the first batch even if it is empty, so that the follower knows that it is connected.
         if sender.send(batch.take()).await.is_ok() {
             pump(receiver, wanted, &sender, &dropped).await;
         }
@@ -139,7 +141,7 @@ fn stream<T: Serialize + Send + Sync + 'static>(
     body
 }
 
-/// Hands on batches until the follower or the record is gone.
+/// Sends batches until the follower disconnects or the record is closed.
 async fn pump<T: Serialize>(
     mut receiver: broadcast::Receiver<Arc<T>>,
     wanted: impl Fn(&T) -> bool,
@@ -181,7 +183,7 @@ async fn pump<T: Serialize>(
     }
 }
 
-/// JSON lines put together.
+/// A buffer of JSON lines.
 #[derive(Default)]
 struct Batch(Vec<u8>);
 
@@ -199,14 +201,14 @@ impl Batch {
     }
 }
 
-/// An answer whose body comes through a channel.
+/// Returns a streaming response of JSON lines, and the channel that feeds its body.
 pub(crate) fn lines() -> (mpsc::Sender<Bytes>, Response) {
     let (sender, receiver) = mpsc::channel(MAX_PENDING_BATCHES);
     let body = Body::new(Lines { receiver });
     (sender, ([(header::CONTENT_TYPE, "application/x-ndjson")], body).into_response())
 }
 
-/// `item` as one JSON line.
+/// Serializes `item` as one JSON line.
 pub(super) fn line<T: Serialize>(item: &T) -> Bytes {
     let mut batch = Batch::default();
     batch.push(item);

@@ -1,4 +1,5 @@
-//! What daemon and client say to each other, as JSON. Keys are added, never renamed, and always present.
+//! The JSON messages between the daemon and its clients. Keys may be added, but are never renamed and are
+//! always present.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,149 +8,151 @@ use crate::record::fact::FactLine;
 use crate::runtime::apply::Forecast;
 use crate::runtime::view::Row;
 
-/// Something could not be done. The body of every answer that is no success.
+/// An error. It is the body of every unsuccessful response.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Problem {
-    /// `cannot …: …`.
+    /// The message, in the form `cannot …: …`.
     pub error: String,
-    /// What a person can do about it.
+    /// What the user can do about it.
     pub hint: Option<String>,
-    /// The exit code of a client that meets it: 1, 64, 69, 75, 77 or 78.
+    /// The exit code that a client should use: 1, 64, 69, 75, 77 or 78.
     pub code: u8,
-    /// If the PATH fits several, all of them.
+    /// All matching paths, if the PATH argument was ambiguous.
     pub paths: Vec<String>,
 }
 
 impl Problem {
-    /// A problem without hint.
+    /// Creates a problem without a hint.
     pub fn new(code: u8, error: impl Into<String>) -> Problem {
         Problem { error: error.into(), hint: None, code, paths: Vec::new() }
     }
 
-    /// With a remedy.
+    /// Adds a hint.
     pub fn hint(self, hint: impl Into<String>) -> Problem {
         Problem { hint: Some(hint.into()), ..self }
     }
 }
 
-/// Who answers.
+/// A daemon's description of itself, the response to `GET /v1`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Daemon {
-    /// Version.
+    /// The version of woodward.
     pub woodward: String,
-    /// Process id of the daemon.
+    /// The PID of the daemon.
     pub pid: u32,
-    /// Short host name.
+    /// The short host name.
     pub host: String,
-    /// When it was started: RFC 3339, UTC, milliseconds.
+    /// The daemon's start time, in RFC 3339 format in UTC with milliseconds.
     pub started: String,
-    /// Ids of its trees; of a subtree that runs alone its path.
+    /// The IDs of its trees. For a subtree that runs on its own, this is its path.
     pub trees: Vec<String>,
-    /// Facts and lines that followers were too slow for, since the daemon's start.
+    /// The number of events and lines that slow followers have missed since the daemon started.
     pub dropped: u64,
 }
 
-/// What a PATH may mean.
+/// The result of resolving a PATH argument.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Found {
-    /// Full paths.
+    /// The full paths that match.
     pub paths: Vec<String>,
-    /// When there is none: one that looks like it.
+    /// A similar path, if none matches.
     pub nearest: Option<String>,
 }
 
-/// Whether everything planned is up or done.
+/// Whether every planned child is up or has completed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Up {
-    /// Everything is.
+    /// Whether all of them are.
     pub up: bool,
-    /// Paths that are not.
+    /// The paths that are not.
     pub missing: Vec<String>,
 }
 
-/// One child in detail, or the rows of a subtree.
+/// The details of one child, with the rows of its subtree.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Shown {
-    /// Full path.
+    /// The full path.
     pub path: String,
-    /// The row asked for and everything below it; none: planned, but not there now.
+    /// The child's row and all rows below it. Empty if the child is in the plan but does not currently exist.
     pub rows: Vec<Row>,
-    /// Free text from the tree file.
+    /// The description from the tree file.
     pub description: Option<String>,
-    /// Program and arguments; empty for a supervisor.
+    /// The program and its arguments. Empty for a supervisor.
     pub command: Vec<String>,
-    /// Memory that it takes now; null when that cannot be told.
+    /// The current memory usage, or `None` if it is unknown.
     #[serde(default)]
     pub memory: Option<Memory>,
-    /// Its keys in a few words each, in the order of the tree format: (`restart`, `permanent, …`).
+    /// The child's keys with a short description of each value, in the order of the tree format. An example
+    /// is `restart` with `permanent, …`.
     pub settings: Vec<(String, String)>,
     /// The last runs, oldest first.
     pub runs: Vec<Run>,
     /// The last lines of output, oldest first.
     pub lines: Vec<Line>,
-    /// Siblings that a restart of it restarts too.
+    /// The siblings that are restarted together with this child.
     #[serde(default)]
     pub goes_along: Vec<String>,
-    /// Siblings that are `after` it and stay up when it is stopped.
+    /// The siblings that list this child in `after`, and keep running when it is stopped.
     #[serde(default)]
     pub stays_up: Vec<String>,
 }
 
-/// Memory of a service.
+/// The memory usage of a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Memory {
-    /// How much.
+    /// The usage in bytes.
     pub bytes: u64,
-    /// Of its whole control group; otherwise the sum of the proportional set sizes of its processes.
+    /// Whether this is the usage of the whole cgroup. Otherwise it is the sum of the proportional set sizes
+    /// of the processes.
     pub group: bool,
 }
 
 /// One run of a child.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Run {
-    /// Number of the generation.
+    /// The generation number.
     pub generation: u64,
-    /// Its start, milliseconds since 1970, UTC.
+    /// The start time, in milliseconds since the Unix epoch.
     pub started: u64,
-    /// Its end; null while it runs.
+    /// The exit time, or `None` while it is running.
     pub ended: Option<u64>,
-    /// How it ended: `exit 1`.
+    /// The exit status as text, such as `exit 1`.
     pub how: Option<String>,
 }
 
-/// A line of the answer to a verb that changes something.
+/// One JSON line of the response to a command that changes something.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "what", rename_all = "snake_case")]
 pub enum Step {
-    /// First: what is going to happen.
+    /// The first line, which says what the command will affect.
     Plan {
-        /// Whom it is about, full path.
+        /// The full path of the child.
         path: String,
-        /// Siblings that are restarted with it.
+        /// The siblings that are restarted with it.
         goes_along: Vec<String>,
-        /// Siblings that are `after` it and stay up all the same.
+        /// The siblings that list it in `after` and keep running.
         stays_up: Vec<String>,
     },
-    /// First of an apply: what becomes of each path.
+    /// The first line of an apply, which says what will happen to each path.
     Forecast(Forecast),
-    /// As it happens.
+    /// An event, sent as it happens.
     Fact(FactLine),
-    /// Last.
+    /// The last line, with the result.
     Outcome {
-        /// Whom it was about; of an instance its own path.
+        /// The path of the child. For a new instance of a template, this is the instance's own path.
         path: String,
-        /// Its state now; null when it is gone.
+        /// The child's current status row, or `None` if it no longer exists.
         row: Option<Box<Row>>,
-        /// Null: done (or, without waiting, under way).
+        /// The error, or `None` on success. With `no_wait`, `None` only means that the command was accepted.
         problem: Option<Problem>,
-        /// If a start failed, the last lines of output.
+        /// The last lines of output, if a start failed.
         lines: Vec<Line>,
     },
 }
 
-/// A line of a followed stream that stands for what the follower was too slow for.
+/// A line in a followed stream that replaces the items that a slow follower missed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Dropped {
-    /// So many facts or lines.
+    /// The number of missed events or lines.
     pub dropped: u64,
 }

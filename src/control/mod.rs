@@ -1,35 +1,38 @@
-//! The control room: HTTP and JSON over a unix socket.
+//! The control API: HTTP and JSON over a Unix socket.
 //!
-//! A daemon listens on one socket ([`bind`], [`serve`]); a client finds the sockets of all daemons it may talk to
-//! ([`client`]) and asks them. Both sides agree in [`places`] on where things are, in [`resolve`] on what a PATH
-//! means, and in [`message`] on what is said. Only the same user and root are let in, and the group of the settings. Answers come from the
-//! published view: nothing here waits for the kernel but the verbs that change something, and nothing here decides.
+//! A daemon listens on one socket ([`bind`], [`serve`]). A client ([`client`]) finds the sockets of all
+//! daemons that it may talk to. Both sides share the file locations in [`places`], the path resolution in
+//! [`resolve`] and the message types in [`message`].
 //!
-//! | request | answer |
+//! Only the daemon's user, root and the group in the `socket_group` setting are admitted. Queries are
+//! answered from the published view, so only commands that change something wait for the dispatcher. This
+//! module makes no supervision decisions.
+//!
+//! | Request | Response |
 //! |---|---|
-//! | `GET /v1` | the daemon: version, pid, host, trees |
-//! | `GET /v1/status`, `/v1/status/PATH` | array of rows |
-//! | `GET /v1/show/PATH` | one child with command, limits, last runs, last lines |
-//! | `GET /v1/find?path=` | full paths a PATH may mean |
-//! | `GET /v1/why?path=` | text |
-//! | `GET /v1/events?path=&since=&n=&follow=` | array of facts; JSON lines when followed |
-//! | `GET /v1/logs?path=A,B&n=&follow=` | array of lines; JSON lines when followed |
-//! | `GET /v1/logs/stores?path=A,B` | where the output of each service is stored |
-//! | `GET /v1/up?path=` | whether all is up, and who is not |
-//! | `GET /v1/settings` | array of settings with their origins, as this daemon uses them |
-//! | `GET /v1/availability?path=&since=` | figures of each path |
-//! | `GET /v1/stretches?path=&since=` | from when to when a path was up, down or down on purpose, and why |
-//! | `GET /v1/usage?path=` | what each child uses, its restarts by reason, the time to its readiness |
-//! | `GET /v1/chaos` | the processes of every generation (setting `chaos`) |
-//! | `POST /v1/chaos?path=&fault=&time=&pick=` | one fault, done (setting `chaos`) |
-//! | `GET /v1/cluster` | what this node knows of its cluster |
-//! | `GET /v1/cluster/record` | array of facts about it, all there are |
-//! | `GET /v1/cluster/foresee?dead=A,B` | what would become of the groups of these nodes |
-//! | `POST /v1/cluster/move`, `drain`, `undrain`, `maintenance`, `forgive`, `start`, `confirm` `?group=&node=…` | a word for the register, answered when it stands there |
-//! | `POST /v1/apply?file=&undo=&dry_run=` | JSON lines: what follows from it, then facts as they happen, the outcomes last |
-//! | `POST /v1/set?path=&set.KEY=&save=` | the same for other limits of a service that runs |
-//! | `POST /v1/shutdown` | JSON lines of facts until everything and the daemon have ended |
-//! | `POST /v1/start`, `stop`, `restart`, `hold`, `release` `?path=…` | JSON lines as it happens, the outcome last |
+//! | `GET /v1` | The daemon's version, PID, host and trees |
+//! | `GET /v1/status`, `/v1/status/PATH` | An array of status rows |
+//! | `GET /v1/show/PATH` | One child with its command, limits, last runs and last lines |
+//! | `GET /v1/find?path=` | The full paths that match a PATH argument |
+//! | `GET /v1/why?path=` | The explanation of a child's state |
+//! | `GET /v1/events?path=&since=&n=&follow=` | An array of events, or JSON lines with `follow` |
+//! | `GET /v1/logs?path=A,B&n=&follow=` | An array of output lines, or JSON lines with `follow` |
+//! | `GET /v1/logs/stores?path=A,B` | Where the output of each service is stored |
+//! | `GET /v1/up?path=` | Whether everything is up, and which paths are not |
+//! | `GET /v1/settings` | The settings in effect, with their origins |
+//! | `GET /v1/availability?path=&since=` | The availability figures of each path |
+//! | `GET /v1/stretches?path=&since=` | The intervals in which a path was up, down or down on purpose, with reasons |
+//! | `GET /v1/usage?path=` | Each child's resource usage, restarts by reason and time to readiness |
+//! | `GET /v1/chaos` | The processes of every generation (requires the `chaos` setting) |
+//! | `POST /v1/chaos?path=&fault=&time=&pick=` | Injects one fault (requires the `chaos` setting) |
+//! | `GET /v1/cluster` | The cluster status as this node sees it |
+//! | `GET /v1/cluster/record` | An array of all cluster events |
+//! | `GET /v1/cluster/foresee?dead=A,B` | Where the failover groups would go if these nodes failed |
+//! | `POST /v1/cluster/move`, `drain`, `undrain`, `maintenance`, `forgive`, `start`, `confirm` `?group=&node=…` | Responds once the command is stored in the cluster state |
+//! | `POST /v1/apply?file=&undo=&dry_run=` | JSON lines: the forecast, events as they happen, then the outcomes |
+//! | `POST /v1/set?path=&set.KEY=&save=` | Like `apply`, for the resource limits of a running service |
+//! | `POST /v1/shutdown` | JSON lines of events until all services and the daemon have exited |
+//! | `POST /v1/start`, `stop`, `restart`, `hold`, `release` `?path=…` | JSON lines: progress, then the outcome |
 
 #[cfg(feature = "full")]
 mod api;
@@ -72,11 +75,11 @@ pub mod usage;
 #[cfg(feature = "full")]
 pub(crate) mod waiting;
 
-/// Its name in version 0.1.
+/// The name of [`DaemonApi`] in version 0.1.
 #[cfg(feature = "full")]
 #[doc(hidden)]
 pub use DaemonApi as House;
-/// Its name in version 0.1.
+/// The name of [`ServerConfig`] in version 0.1.
 #[doc(hidden)]
 pub use ServerConfig as Door;
 #[cfg(feature = "full")]

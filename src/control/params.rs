@@ -1,11 +1,11 @@
-//! The query of a request, read strictly: unknown names and wrong values are errors.
+//! Parses the query string of a request strictly: unknown names and invalid values are errors.
 
 use axum::extract::{FromRequestParts, Query};
 use axum::http::request::Parts;
 
 use super::message::Problem;
 
-/// Names and values, as they come.
+/// The query parameters that have not been consumed yet, in their original order.
 #[derive(Debug)]
 pub(super) struct Params(Vec<(String, String)>);
 
@@ -21,19 +21,20 @@ impl<S: Send + Sync> FromRequestParts<S> for Params {
 }
 
 impl Params {
-    /// The value of `name`, if it is there and not empty.
+    /// Removes the parameter `name` and returns its value, unless it is missing or empty.
     pub(super) fn take(&mut self, name: &str) -> Option<String> {
         let at = self.0.iter().position(|(n, _)| n == name)?;
         Some(self.0.remove(at).1).filter(|value| !value.is_empty())
     }
 
-    /// The value of `name`.
+    /// Like [`Params::take`], but fails if the parameter is missing or empty.
     pub(super) fn required(&mut self, name: &str) -> Result<String, Problem> {
         self.take(name)
             .ok_or_else(|| Problem::new(64, format!("invalid request: `{name}=` is missing in the query")))
     }
 
-    /// The value of `name`, read by `parse`; `wanted` says in an error what it should be.
+    /// Removes the parameter `name` and converts it with `parse`. `wanted` describes a valid value in the
+    /// error message.
     pub(super) fn parsed<T>(
         &mut self,
         name: &str,
@@ -47,7 +48,7 @@ impl Params {
         }
     }
 
-    /// `true`, or given without a value: yes.
+    /// Removes a boolean parameter. It is true if given without a value, and false if missing.
     pub(super) fn flag(&mut self, name: &str) -> Result<bool, Problem> {
         let Some(at) = self.0.iter().position(|(n, _)| n == name) else { return Ok(false) };
         match self.0.remove(at).1.as_str() {
@@ -57,7 +58,7 @@ impl Params {
         }
     }
 
-    /// All `PREFIX.name=value`.
+    /// Removes all parameters of the form `PREFIX.name=value`, and returns their names and values.
     pub(super) fn all_below(&mut self, prefix: &str) -> Vec<(String, String)> {
         let mut found = Vec::new();
         self.0.retain(|(name, value)| match name.strip_prefix(prefix).and_then(|n| n.strip_prefix('.')) {
@@ -70,7 +71,7 @@ impl Params {
         found
     }
 
-    /// Nothing may be left.
+    /// Fails if any parameter was not consumed.
     pub(super) fn finish(self) -> Result<(), Problem> {
         match self.0.first() {
             None => Ok(()),

@@ -1,18 +1,21 @@
-//! Where things are: socket, run state, history.
+//! The locations of the socket, the run state and the history.
 //!
-//! | | root | others |
+//! | | root | Other users |
 //! |---|---|---|
-//! | socket | `/run/woodward/ID.sock` | `$XDG_RUNTIME_DIR/woodward/ID.sock` |
-//! | run state | `/run/woodward/ID/` | `$XDG_RUNTIME_DIR/woodward/ID/` |
-//! | history | `/var/lib/woodward/ID/` | `$XDG_STATE_HOME/woodward/ID/`, else `~/.local/state` |
+//! | Socket | `/run/woodward/ID.sock` | `$XDG_RUNTIME_DIR/woodward/ID.sock` |
+//! | Run state | `/run/woodward/ID/` | `$XDG_RUNTIME_DIR/woodward/ID/` |
+//! | History | `/var/lib/woodward/ID/` | `$XDG_STATE_HOME/woodward/ID/`, by default in `~/.local/state` |
 //!
-//! Where the first is not to be had (no such directory, read-only), socket and run state go to `/tmp/woodward-UID/`,
-//! then `/dev/shm/woodward-UID/`, `/dev/woodward-UID/` (in containers with a read-only root): mode 0700, owner checked,
-//! because others may write beside them. Containers that share such a directory may have a tree of the same name: the
-//! second one is `ID~2` there, and clients look at the daemons of their own container alone. `--state DIR` puts
-//! run state into `DIR/ID/run` and history into `DIR/ID/history`; `--socket` settles the socket. The settings
-//! `runtime_directory` and `state_directory` take the place of the first two columns for all trees of a host; a
-//! directory named there is used or refused, nothing else is tried.
+//! * If the runtime directory is missing or read-only, the socket and the run state go to
+//!   `/tmp/woodward-UID/`, `/dev/shm/woodward-UID/` or `/dev/woodward-UID/`, in that order. The last two are
+//!   for containers with a read-only root. Other users can write next to these directories, so their mode is
+//!   0700 and their owner is checked.
+//! * Containers that share such a directory may run trees with the same ID. The second one is stored as
+//!   `ID~2`, and clients only see the daemons of their own container.
+//! * `--state DIR` puts the run state in `DIR/ID/run` and the history in `DIR/ID/history`. `--socket` sets
+//!   the socket.
+//! * The settings `runtime_directory` and `state_directory` replace the defaults for all trees of a host.
+//!   There is no fallback if such a directory is unusable.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
@@ -25,61 +28,64 @@ use nix::unistd::{AccessFlags, access, geteuid};
 use super::container;
 use crate::settings::Settings;
 
-/// Before the number of a tree whose name another container has in the same directory: no id has it.
+/// Separates a tree's ID from the number that distinguishes it from the same ID in another container. It
+/// cannot occur in an ID.
 const ALIKE: char = '~';
-/// So many containers may share a directory and have a tree of the same name.
+/// The maximum number of containers that can share a directory and run trees with the same ID.
 const MAX_CONTAINERS: usize = 64;
 
-/// Where the socket and the run state of root's daemons are.
+/// The directory for the sockets and run state of root's daemons.
 pub const SYSTEM: &str = "/run/woodward";
 
-/// Nowhere to put a socket or the run state.
+/// There is no usable directory for the socket or the run state.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot use {}: {source}", .directory.display())]
 pub struct PlacesError {
-    /// The last directory tried.
+    /// The last directory that was tried.
     pub directory: PathBuf,
-    /// Why not.
+    /// Why it is unusable.
     pub source: io::Error,
 }
 
-/// The places of one daemon. The directories exist.
+/// The file locations of one daemon. The directories exist.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Places {
-    /// Its socket; the file need not exist.
+    /// The path of the socket, which need not exist yet.
     pub socket: PathBuf,
-    /// Run state, dies with the boot.
+    /// The run state directory, which is valid for one boot.
     pub run: PathBuf,
-    /// History; `None`: nowhere to write it.
+    /// The history directory, or `None` if there is no writable one.
     pub history: Option<PathBuf>,
 }
 
-/// What a daemon leaves behind to be read.
+/// The directories in which a daemon has stored data.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Kept {
-    /// Directory of its history.
+    /// The history directory.
     pub history: Option<PathBuf>,
-    /// Its run state of this boot.
+    /// The run state directory, if it has one from this boot.
     pub run: Option<PathBuf>,
 }
 
-/// What the places depend on.
+/// The user and the base directories from which a daemon's file locations are derived.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Host {
-    /// Effective user id.
+    /// The effective user ID.
     pub uid: u32,
-    /// Directories for sockets and run state, best first.
+    /// The directories for sockets and run state, most preferred first.
     pub runtime: Vec<PathBuf>,
-    /// The first of them was named by a setting: it is made as others may look into it, and left as it is.
+    /// Whether the first of these comes from a setting. It is then created world-readable, and its mode is
+    /// never changed.
     pub named: bool,
-    /// Where clients look too: perhaps the session of the user, then root's directory.
+    /// The further directories that clients search: possibly the user's session directory, then root's
+    /// directory.
     pub others: Vec<PathBuf>,
-    /// Directory for histories.
+    /// The directory for histories.
     pub state: Option<PathBuf>,
 }
 
 impl Host {
-    /// This process's user and environment, and what the settings say.
+    /// Determines the directories from this process's user, its environment and the settings.
     pub fn here(settings: &Settings) -> Host {
         let uid = geteuid().as_raw();
         let from = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
@@ -105,15 +111,17 @@ impl Host {
         }
     }
 
-    /// Directories in which a client looks for sockets: its own, then the others.
+    /// Returns the directories in which a client looks for sockets, its own first.
     pub fn searched(&self) -> Vec<PathBuf> {
         let mut all = self.runtime.clone();
         all.extend(self.others.iter().filter(|dir| !self.runtime.contains(dir)).cloned());
         all
     }
 
-    /// The places of the daemon of tree `id`; makes the directories. Fails when no directory is usable; an unusable
-    /// history directory is no failure, and one on a full disk need not be there yet.
+    /// Returns the file locations for the daemon of tree `id`, and creates the directories.
+    ///
+    /// Fails if no runtime directory is usable. An unusable history directory is not an error, and on a full
+    /// disk it may not exist yet.
     pub fn places(
         &self,
         id: &str,
@@ -140,15 +148,16 @@ impl Host {
             run,
             history: history.and_then(|dir| match self.private(&dir) {
                 Ok(dir) => Some(dir),
-                // There will be room again: the daemon says what is missing, and makes the directory then.
+                // The disk may have space again later. The daemon then creates the directory and reports what
+                // was lost.
                 Err(error) if is_full(&error.source) => Some(dir),
                 Err(_) => None,
             }),
         })
     }
 
-    /// The name of a tree in a directory for sockets: its id, unless another container that shares the directory runs
-    /// one of that id.
+    /// Returns the name for a tree's files in `dir`. This is its ID, with a number appended if another
+    /// container that shares the directory uses the ID.
     fn free_name(&self, dir: &Path, id: &str) -> String {
         let taken = |name: &String| {
             container::has_another(&dir.join(name))
@@ -160,8 +169,8 @@ impl Host {
         free.unwrap_or_else(|| id.to_owned())
     }
 
-    /// The sockets that a client asks which was told none: in its user's directories, then in root's. What another
-    /// container has in a directory that is everybody's is none of them.
+    /// Returns the sockets that a client queries when none is given: those in its user's directories, then
+    /// root's. Sockets of other containers in world-writable locations are skipped.
     pub fn sockets(&self) -> Vec<PathBuf> {
         let of = |dir: PathBuf| {
             let everybodys = self.is_everybodys(&dir);
@@ -170,12 +179,12 @@ impl Host {
         self.searched().into_iter().flat_map(of).collect()
     }
 
-    /// Whether `dir` lies where everybody may write, and so perhaps several containers.
+    /// Returns whether `dir` is in a world-writable location, which several containers may share.
     fn is_everybodys(&self, dir: &Path) -> bool {
         !self.named && shared(self.uid).any(|shared| shared == dir)
     }
 
-    /// What there is to read of daemons that run or have run, by the names of their first trees.
+    /// Returns the stored data of current and past daemons, keyed by the ID of each daemon's first tree.
     pub fn kept(&self, state: Option<&Path>) -> BTreeMap<String, Kept> {
         let mut found: BTreeMap<String, Kept> = BTreeMap::new();
         let name = |dir: &Path| Some(dir.file_name()?.to_str()?.to_owned());
@@ -204,7 +213,7 @@ impl Host {
         found
     }
 
-    /// The first directory for sockets that is usable.
+    /// Returns the first usable directory for sockets.
     fn runtime_dir(&self) -> Result<PathBuf, PlacesError> {
         let mut last = None;
         for dir in &self.runtime {
@@ -219,15 +228,17 @@ impl Host {
         }))
     }
 
-    /// Makes `dir` if need be. Root's own is open to look into, so that others can be told whose daemon they see.
+    /// Creates `dir` if necessary, and checks that it is usable. Root's directory is world-readable, so that
+    /// other users can be told who owns a daemon.
     fn usable(&self, dir: &Path) -> io::Result<()> {
         let mode = if self.is_open(dir) { 0o755 } else { 0o700 };
         if self.named {
             DirBuilder::new().mode(mode).recursive(true).create(dir)?;
         } else if !dir.is_dir() {
-            // Only the last part: a missing `$XDG_RUNTIME_DIR` is not ours to make.
+            // Create only the last component, because a missing `$XDG_RUNTIME_DIR` is not ours to create.
             match DirBuilder::new().mode(mode).create(dir) {
-                // Another tree that is being started was faster. Elsewhere this one would not be found again.
+                // Another woodward created it at the same moment. A fallback directory would not be found
+                // again later.
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists && dir.is_dir() => {}
                 made => made?,
             }
@@ -236,12 +247,12 @@ impl Host {
         access(dir, AccessFlags::W_OK | AccessFlags::X_OK).map_err(io::Error::from)
     }
 
-    /// Whether others may look into it.
+    /// Returns whether other users may list the directory.
     fn is_open(&self, dir: &Path) -> bool {
         self.named || dir == Path::new(SYSTEM)
     }
 
-    /// A directory of our own, 0700, parents included.
+    /// Creates a directory and its parents with mode 0700, and checks that it is writable.
     fn private(&self, dir: &Path) -> Result<PathBuf, PlacesError> {
         let made = DirBuilder::new()
             .recursive(true)
@@ -254,7 +265,8 @@ impl Host {
         }
     }
 
-    /// In a directory where everybody may write, somebody else could have made ours first.
+    /// Checks the owner and mode of `dir`, and makes it private if it should be. In a world-writable
+    /// location, another user could have created it first.
     fn owned(&self, dir: &Path) -> io::Result<()> {
         let meta = fs::symlink_metadata(dir)?;
         if !meta.is_dir() || meta.uid() != self.uid {
@@ -270,13 +282,15 @@ impl Host {
     }
 }
 
-/// No room, no inode, or more than a quota allows.
+/// Returns whether the error means that the disk is out of space or inodes, or that a quota is exceeded.
 fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Where daemons may be that a client of this user can ask, beside its own directories. `session`: `$XDG_RUNTIME_DIR`. Under
-/// `sudo` and from cron there is none, and after `su` it is somebody else's: then the user's own is looked into as well.
+/// Returns the directories that a client searches in addition to its own.
+///
+/// `session` is `$XDG_RUNTIME_DIR`. It is unset under `sudo` and cron, and belongs to another user after
+/// `su`. In those cases the user's own session directory is searched too.
 fn elsewhere(uid: u32, session: Option<&Path>) -> Vec<PathBuf> {
     let is_own = |dir: &Path| fs::metadata(dir).is_ok_and(|meta| meta.uid() == uid);
     let own = uid != 0 && !session.is_some_and(is_own);
@@ -284,12 +298,13 @@ fn elsewhere(uid: u32, session: Option<&Path>) -> Vec<PathBuf> {
     own.into_iter().chain([PathBuf::from(SYSTEM)]).collect()
 }
 
-/// Directories that whoever cannot have a better one makes beside those of others.
+/// Returns the fallback directories in world-writable locations, for a user without a usable runtime
+/// directory.
 fn shared(uid: u32) -> impl Iterator<Item = PathBuf> {
     ["/tmp", "/dev/shm", "/dev"].into_iter().map(move |dir| PathBuf::from(format!("{dir}/woodward-{uid}")))
 }
 
-/// Sockets of daemons in `dir`, sorted.
+/// Returns the sockets in `dir`, sorted by name.
 pub fn sockets(dir: &Path) -> Vec<PathBuf> {
     let mut found: Vec<PathBuf> =
         entries(dir).into_iter().filter(|path| path.extension().is_some_and(|end| end == "sock")).collect();

@@ -1,6 +1,6 @@
-//! What a PATH on the command line means: a full path, or any unique end of one, in whole ids.
+//! Resolves a PATH argument. It is either a full path, or a unique suffix of one in whole components.
 
-/// All paths `asked` may mean. A full path means itself, whatever else ends like it.
+/// Returns all paths that `asked` matches. An exact match wins over paths that merely end with it.
 pub fn candidates<'a>(asked: &str, paths: impl IntoIterator<Item = &'a str>) -> Vec<&'a str> {
     let asked = asked.trim_matches('/');
     let mut found = Vec::new();
@@ -15,12 +15,12 @@ pub fn candidates<'a>(asked: &str, paths: impl IntoIterator<Item = &'a str>) -> 
     found
 }
 
-/// Whether the last ids of `path` are `end`.
+/// Returns whether the last components of `path` are `end`.
 pub fn ends_with(path: &str, end: &str) -> bool {
     path.strip_suffix(end).is_some_and(|front| front.is_empty() || front.ends_with('/')) && !end.is_empty()
 }
 
-/// Several paths, one a line, for an error message; not more than a screen of them.
+/// Formats paths for an error message, one per line. Only the first ten are listed.
 pub fn listed<T: AsRef<str>>(paths: &[T]) -> String {
     const MAX_SHOWN: usize = 10;
     let mut text: String =
@@ -31,7 +31,8 @@ pub fn listed<T: AsRef<str>>(paths: &[T]) -> String {
     text
 }
 
-/// The path whose last id is most like the last id of `asked`, for a hint; `None` when none is near.
+/// Returns the path whose last component is most similar to that of `asked`, for a hint. Returns `None` if
+/// none is close.
 pub fn nearest<'a>(asked: &str, paths: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let last = |path: &'a str| path.rsplit('/').next().unwrap_or(path);
     let wanted = asked.rsplit('/').next().unwrap_or(asked);
@@ -42,7 +43,7 @@ pub fn nearest<'a>(asked: &str, paths: impl IntoIterator<Item = &'a str>) -> Opt
     (distance <= 1 + wanted.chars().count() / 4).then_some(path)
 }
 
-/// Letters to insert, leave out, change, or swap with their neighbour.
+/// Returns the edit distance, counting insertions, deletions, substitutions and swaps of adjacent characters.
 fn distance(a: &str, b: &str) -> usize {
     let (a, b): (Vec<char>, Vec<char>) = (a.chars().collect(), b.chars().collect());
     let mut rows = vec![vec![0; b.len() + 1]; a.len() + 1];

@@ -1,4 +1,4 @@
-//! The daemon's side: routes, and who is let in.
+//! The server of the control API: routing and access control.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -30,22 +30,22 @@ use crate::record::format::{is_within, printable};
 use crate::runtime::own_unit::OwnUnit;
 use crate::settings::Setting;
 
-/// What a daemon is told about its socket.
+/// The configuration of a daemon's control server.
 #[derive(Clone, Debug, Default)]
 pub struct ServerConfig {
-    /// Whose members are let in, besides the daemon's user and root.
+    /// The group whose members have access, in addition to the daemon's user and root.
     pub group: Option<Gid>,
-    /// What this daemon goes by, for those who ask.
+    /// The settings in effect, which `GET /v1/settings` returns.
     pub settings: Vec<Setting>,
-    /// Where wishes for another program go; none: it cannot be replaced.
+    /// The channel for upgrade requests, or `None` if this program cannot be upgraded.
     pub upgrades: Option<Upgrades>,
-    /// This node's part in a cluster, if it has one.
+    /// The handle of this node's cluster task, if it is in a cluster.
     pub cluster: Option<cluster::Handle>,
-    /// The unit of systemd that goes down with woodward, if it can end.
+    /// The systemd unit that is stopped when woodward is shut down, or `None` if it cannot be shut down.
     pub own_unit: Option<OwnUnit>,
 }
 
-/// Answers on `listener` until dropped; the socket file is removed then.
+/// Serves requests on `listener` until the future is dropped, which also removes the socket file.
 pub async fn serve<H: DaemonApi>(
     daemon: H,
     listener: UnixListener,
@@ -56,11 +56,11 @@ pub async fn serve<H: DaemonApi>(
     axum::serve(listener, app).await
 }
 
-/// What every handler has.
+/// The state that all handlers share.
 #[derive(Clone)]
 pub(super) struct ServerState<H> {
     pub(super) daemon: H,
-    /// Facts and lines that followers were too slow for.
+    /// The number of events and lines that slow followers have missed.
     pub(super) dropped: Arc<AtomicU64>,
     settings: Arc<Vec<Setting>>,
     pub(super) upgrades: Option<Upgrades>,
@@ -69,7 +69,7 @@ pub(super) struct ServerState<H> {
 }
 
 impl<H> ServerState<H> {
-    /// The name of the cluster this daemon would be in.
+    /// Returns the configured cluster name.
     pub(super) fn cluster_name(&self) -> String {
         let setting = self.settings.iter().find(|setting| setting.key == "cluster");
         setting.map(|setting| setting.value.clone()).unwrap_or_default()
@@ -120,21 +120,22 @@ fn router<H: DaemonApi>(daemon: H, server_config: ServerConfig) -> Router {
         .with_state(server)
 }
 
-/// Whoever follows facts and then asks how things are misses nothing in between.
+/// Middleware that waits for the view to be up to date. A client that follows events and then queries the
+/// status misses nothing in between.
 async fn caught_up<H: DaemonApi>(State(daemon): State<H>, request: Request, next: Next) -> Response {
     daemon.caught_up().await;
     next.run(request).await
 }
 
-// ---- who is let in
+// ---- Access control
 
 /// The process at the other end of a connection.
 #[derive(Clone, Debug)]
 pub(super) struct Peer {
-    /// `None`: the kernel does not say.
+    /// The user ID, or `None` if the kernel does not report it.
     uid: Option<u32>,
     gid: Option<u32>,
-    /// Its login name, if that has been looked up.
+    /// The login name, if it has been looked up.
     name: Option<String>,
 }
 
@@ -146,13 +147,13 @@ impl Connected<IncomingStream<'_, UnixListener>> for Peer {
 }
 
 impl Peer {
-    /// The daemon's own user, root, and the members of `group`.
+    /// Returns whether the peer is the daemon's own user, root, or a member of `group`.
     fn may(&self, own: u32, group: Option<Gid>) -> bool {
         let Some(uid) = self.uid else { return false };
         uid == own || uid == 0 || group.is_some_and(|group| self.is_member(uid, group))
     }
 
-    /// Whether the group is its own one, or one of its user's.
+    /// Returns whether `group` is the peer's primary group or one of its user's groups.
     fn is_member(&self, uid: u32, group: Gid) -> bool {
         let own = self.gid.map(Gid::from_raw);
         let of_user = || {
@@ -163,7 +164,8 @@ impl Peer {
         own == Some(group) || of_user().is_some_and(|groups| groups.contains(&group))
     }
 
-    /// Who wants something and why: this user, or the one for whom it asks (`by=`), as a console does.
+    /// Returns the requester and the reason for a request. A client such as the web console names the user
+    /// that it acts for in `by=`.
     pub(super) fn who(&self, params: &mut Params) -> Who {
         let own = self.name();
         let by = match params.take("by").filter(|by| *by != own) {
@@ -173,7 +175,7 @@ impl Peer {
         Who { by, text: params.take("text") }
     }
 
-    /// Login name, or the number when it has none.
+    /// Returns the login name, or the user ID if there is no name.
     pub(super) fn name(&self) -> String {
         if let Some(name) = &self.name {
             return name.clone();
@@ -194,7 +196,8 @@ async fn let_in(
 ) -> Response {
     let (own, changes) = (geteuid().as_raw(), request.method() != Method::GET);
     if changes || !peer.may(own, None) {
-        // Users and groups may be in a directory whose server hangs: then only this request waits for it.
+        // Users and groups may come from a directory server that hangs. Look them up on a thread, so that
+        // only this request waits.
         let look_up = move || {
             let may = peer.may(own, group);
             (may, Peer { name: (changes || !may).then(|| peer.name()), ..peer.clone() })
@@ -207,7 +210,7 @@ async fn let_in(
         }
         request.extensions_mut().insert(ConnectInfo(peer));
     }
-    // In a task of its own: a panic there is an answer too, and not the end of the connection.
+    // Run the handler in its own task, so that a panic produces a response instead of closing the connection.
     match tokio::spawn(next.run(request)).await {
         Ok(response) => response,
         Err(error) => {
@@ -219,17 +222,19 @@ async fn let_in(
     }
 }
 
-/// Does what may take long on a thread of its own: others are answered meanwhile. If the system allows no other thread it is
-/// done here: a service that has taken them all can still be stopped.
+/// Runs blocking work on its own thread, so that other requests are served meanwhile.
+///
+/// If no thread can be created, the work runs on the current one. So a service that has used up all threads
+/// can still be stopped.
 pub(super) async fn aside<T: Send + 'static>(work: impl Fn() -> T + Clone + Send + 'static) -> T {
     let (tell, told) = oneshot::channel();
     let there = work.clone();
-    // Without a thread `tell` is dropped at once.
+    // If the thread cannot be created, the sender is dropped at once.
     let _ = std::thread::Builder::new().spawn(move || drop(tell.send(there())));
     told.await.unwrap_or_else(|_| work())
 }
 
-// ---- answers
+// ---- Responses
 
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
@@ -244,7 +249,7 @@ impl IntoResponse for Problem {
     }
 }
 
-/// `body` as JSON on lines of its own, so that a terminal after curl looks right.
+/// Returns a JSON response. It ends with a newline, so that the output of `curl` looks right in a terminal.
 pub(super) fn json<T: Serialize + ?Sized>(status: StatusCode, body: &T) -> Response {
     match serde_json::to_vec(body) {
         Ok(text) => written(status, text),
@@ -252,14 +257,14 @@ pub(super) fn json<T: Serialize + ?Sized>(status: StatusCode, body: &T) -> Respo
     }
 }
 
-/// The same of what is JSON already.
+/// Like [`json`], for a body that is already serialized.
 fn written(status: StatusCode, mut text: Vec<u8>) -> Response {
     text.push(b'\n');
     (status, [(header::CONTENT_TYPE, "application/json")], Body::from(text)).into_response()
 }
 
-/// All full paths that `asked` may mean: what is there, and what is planned though it is not there now (a temporary
-/// child that has ended).
+/// Returns all full paths that `asked` matches. This includes children that are planned but do not currently
+/// exist, such as a temporary child that has exited.
 fn candidates<H: DaemonApi>(daemon: &H, asked: &str) -> Found {
     let (view, planned) = (daemon.view(), daemon.planned_paths());
     let rows = || view.rows().map(|row| row.path.as_str());
@@ -274,7 +279,7 @@ fn candidates<H: DaemonApi>(daemon: &H, asked: &str) -> Found {
     Found { paths: found.into_iter().map(str::to_owned).collect(), nearest: nearest.map(str::to_owned) }
 }
 
-/// The one full path that `asked` means, or why there is none.
+/// Resolves `asked` to exactly one full path, or fails with a hint.
 pub(super) fn one<H: DaemonApi>(daemon: &H, asked: &str) -> Result<String, Problem> {
     let Found { mut paths, nearest } = candidates(daemon, asked);
     match paths.len() {
@@ -293,7 +298,7 @@ pub(super) fn one<H: DaemonApi>(daemon: &H, asked: &str) -> Result<String, Probl
     }
 }
 
-/// Like [`one`], where no PATH means everything: `""`.
+/// Like [`resolve_one`], but a missing path selects everything and gives the empty string.
 pub(super) fn one_or_all<H: DaemonApi>(daemon: &H, asked: Option<String>) -> Result<String, Problem> {
     asked.map_or(Ok(String::new()), |asked| one(daemon, &asked))
 }

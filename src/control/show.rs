@@ -1,4 +1,4 @@
-//! One child in detail: what `status PATH` prints besides its row.
+//! Collects the details of one child, which `woodward status PATH` prints in addition to its row.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -23,10 +23,10 @@ use crate::record::format::{is_within, span};
 use crate::record::kinds::FactKind;
 use crate::secrets::{hide, hide_arguments};
 
-/// Runs that are shown.
+/// The number of runs shown.
 const RUNS: usize = 5;
 
-/// Lines of output that are shown.
+/// The number of output lines shown.
 const LINES: usize = 10;
 
 /// `GET /v1/show/PATH`.
@@ -41,7 +41,8 @@ pub(super) async fn show<H: DaemonApi>(
     let view = server.daemon.view();
     let running = view.row(&path).and_then(|row| Some((row.generation, row.pid?)));
     let (daemon, of) = (server.daemon.clone(), path.clone());
-    // The kernel may walk through all that a process has in memory, or wait until that has changed.
+    // Reading the memory usage can block, because the kernel may walk the whole address space or wait for a
+    // change to it.
     let memory =
         aside(move || running.and_then(|(generation, pid)| daemon.memory(&of, generation, pid))).await;
     let plan = server.daemon.plan_of(&path);
@@ -72,18 +73,18 @@ pub(super) async fn show<H: DaemonApi>(
     Ok(json(StatusCode::OK, &response))
 }
 
-/// What the plan says of one path.
+/// The parts of the plan that describe one path.
 struct Planned<'a> {
     child: Option<&'a Child>,
     supervisor: Option<&'a spec::Supervisor>,
     worker: Option<&'a WorkerPlan>,
     description: Option<&'a str>,
-    /// What its tree file has put into commands and addresses, and nobody is shown.
+    /// The secrets that the tree file puts into commands and addresses, which must be masked.
     secrets: &'a [String],
 }
 
 impl<'a> Planned<'a> {
-    /// Of an instance: its template's.
+    /// Looks up `path` in the plan. For an instance, returns the plan of its template.
     fn of(plan: &'a Plan, path: &str) -> Option<Planned<'a>> {
         let ids = path.split('/').skip(1);
         let described = |path: &str| {
@@ -118,7 +119,8 @@ impl<'a> Planned<'a> {
         self.worker.map(|worker| hide_arguments(self.secrets, &worker.command)).unwrap_or_default()
     }
 
-    /// `set`: what persons have set while it ran, with what the files say.
+    /// Returns the child's keys with a short description of each value. `set` lists the limits overridden by
+    /// `woodward set`, each with its value in the tree file.
     fn settings(&self, set: &[(String, Option<String>)]) -> Vec<(String, String)> {
         let mut all = Vec::new();
         let mut say = |key: &str, text: String| all.push((key.to_owned(), hide(self.secrets, &text)));
@@ -199,7 +201,7 @@ fn word(restart: &spec::Restart) -> String {
     .to_owned()
 }
 
-/// `tcp 127.0.0.1:3201 every 10s, 3 misses`.
+/// Describes a health check, such as `tcp 127.0.0.1:3201 every 10s, 3 misses`.
 fn checks(health: &Health) -> String {
     let what = match &health.check {
         Check::Watchdog(time) => return format!("watchdog {}", span(*time)),
@@ -209,7 +211,7 @@ fn checks(health: &Health) -> String {
     format!("{what} every {}, {} misses", span(health.every), health.misses)
 }
 
-/// The last runs of `path` itself, from its facts.
+/// Returns the last runs of `path` itself, reconstructed from its events.
 fn runs(facts: &[Arc<FactLine>], path: &str) -> Vec<Run> {
     let mut runs: VecDeque<Run> = VecDeque::with_capacity(RUNS + 1);
     for fact in facts.iter().filter(|fact| fact.path == path && fact.generation > 0) {

@@ -1,5 +1,5 @@
-//! `POST /v1/shutdown`: this daemon and everything it runs are to end, in order. Facts follow as they happen; the stream
-//! ends with the daemon.
+//! `POST /v1/shutdown`: stops all services in order, then the daemon. Events are streamed as they happen,
+//! until the daemon exits.
 
 use axum::extract::{self, ConnectInfo};
 use axum::response::Response;
@@ -30,13 +30,13 @@ pub(super) async fn shut_down<H: DaemonApi>(
         })?;
     }
     let mut facts = server.daemon.follow_facts();
-    // A node gives its groups away before it stops anything.
+    // A cluster node hands its failover groups over before it stops anything.
     server.daemon.end(Some(who).filter(|_| server.cluster.is_none()));
     let (sender, response) = follow::lines();
     tokio::spawn(async move {
         loop {
             match facts.recv().await {
-                // An asker that goes away stops the telling, not the work.
+                // If the client disconnects, the stream ends but the shutdown continues.
                 Ok(fact) if sender.send(follow::line(&Step::Fact((*fact).clone()))).await.is_err() => return,
                 Ok(_) | Err(RecvError::Lagged(_)) => {}
                 Err(RecvError::Closed) => return,

@@ -1,21 +1,24 @@
-//! Who is concerned when a person restarts or stops one child: read from the plan, to be said beforehand.
+//! Determines from the plan which siblings a manual restart or stop affects, so that this can be reported in
+//! advance.
 
 use woodward_engine::spec::{Children, Kind, Restart, Supervisor, after, dependents};
 
 use crate::plan::Plan;
 
-/// Full paths of the siblings that a crash of `path` restarts too, in start order; temporary ones only end.
+/// Returns the full paths of the siblings that a crash of `path` also restarts, in start order. Temporary
+/// siblings are omitted, because they are only stopped.
 pub(super) fn goes_along(plan: Option<&Plan>, path: &str) -> Vec<String> {
     siblings(plan, path, Supervisor::restart_group)
 }
 
-/// Full paths of the siblings that are `after` `path`, directly or not: they stay up when a person stops it.
+/// Returns the full paths of the siblings that depend on `path` through `after`, directly or not. They keep
+/// running when it is stopped manually.
 pub(super) fn stays_up(plan: Option<&Plan>, path: &str) -> Vec<String> {
     siblings(plan, path, |supervisor, at| dependents(at, &after(supervisor.list())))
 }
 
-/// The siblings of `path` among those whose places `which` gives; nobody for a root, an instance, or a path that is not
-/// planned.
+/// Returns the paths of the siblings of `path` at the indexes that `which` returns. The result is empty for a
+/// root, an instance, or a path that is not in the plan.
 fn siblings(
     plan: Option<&Plan>,
     path: &str,

@@ -1,11 +1,12 @@
-//! The socket of the small build: the questions of health checks, answered without an HTTP library. Whoever asks in
-//! HTTP/1 gets the same JSON as from the full build; everything else is refused with a reason.
+//! The control socket of the small build. It serves the requests that container health checks need, without
+//! an HTTP library. An HTTP/1 client gets the same JSON as from the full build, and all other requests are
+//! refused with a reason.
 //!
-//! | request | answer |
+//! | Request | Response |
 //! |---|---|
-//! | `GET /v1` | the daemon |
-//! | `GET /v1/status`, `/v1/status/PATH` | array of rows |
-//! | `GET /v1/up?path=` | whether all is up, and who is not |
+//! | `GET /v1` | The daemon's version, PID, host and trees |
+//! | `GET /v1/status`, `/v1/status/PATH` | An array of status rows |
+//! | `GET /v1/up?path=` | Whether everything is up, and which paths are not |
 
 use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
@@ -26,23 +27,24 @@ use crate::record::format::is_within;
 use crate::runtime::Handle;
 use crate::settings::Setting;
 
-/// A daemon that does not answer within this time is taken for hung; who does not ask is hung up on.
+/// The timeout of a request. The client then considers the daemon hung, and the server closes an idle
+/// connection.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// After a connection that could not be accepted.
+/// The delay after a connection could not be accepted.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// What a daemon is told about its socket.
+/// The configuration of a daemon's control server.
 #[derive(Clone, Debug, Default)]
 pub struct ServerConfig {
-    /// Whose members are let in, besides the daemon's user and root.
+    /// The group whose members have access, in addition to the daemon's user and root.
     pub group: Option<Gid>,
-    /// What this daemon goes by; not told in this build.
+    /// The settings in effect. This build does not serve them.
     pub settings: Vec<Setting>,
-    /// Where wishes for another program would go; there are none in this build.
+    /// The channel for upgrade requests. This build does not accept any.
     pub upgrades: Option<Upgrades>,
 }
 
-/// Answers on `listener` until dropped; the socket file is removed then.
+/// Serves requests on `listener` until the future is dropped, which also removes the socket file.
 pub async fn serve(handle: Handle, listener: UnixListener, server_config: ServerConfig) -> io::Result<()> {
     let _unlink = Unlink::of(&listener);
     loop {
@@ -51,7 +53,7 @@ pub async fn serve(handle: Handle, listener: UnixListener, server_config: Server
             continue;
         };
         let (handle, group) = (handle.clone(), server_config.group);
-        // Whoever goes away in the middle of it has no answer.
+        // An error means that the client has disconnected, and is ignored.
         tokio::spawn(tokio::time::timeout(TIMEOUT, async move {
             let _ = converse(&handle, stream, group).await;
         }));
@@ -85,7 +87,7 @@ async fn converse(handle: &Handle, mut stream: tokio::net::UnixStream, group: Op
     stream.write_all(&body).await
 }
 
-/// Status and body for a request.
+/// Handles a request, and returns the HTTP status and the body.
 fn answer(handle: &Handle, request: &str) -> (u16, Vec<u8>) {
     let mut words = request.split_ascii_whitespace();
     let (method, address) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
@@ -150,7 +152,7 @@ fn refuse(status: u16, problem: Problem) -> (u16, Vec<u8>) {
     (status, told(&problem).1)
 }
 
-/// Takes `%2F` and the like back.
+/// Decodes percent-encoding such as `%2F`.
 fn decode(text: &str) -> String {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
@@ -168,7 +170,8 @@ fn decode(text: &str) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// Asks the daemon at `socket` one question; the body of its answer, a refusal as [`Problem`].
+/// Sends a GET request to the daemon at `socket` and returns the response body. An error response becomes a
+/// [`Problem`].
 pub fn get(socket: &Path, address: &str) -> Result<Vec<u8>, Problem> {
     let at = socket.display();
     let cannot = |e: io::Error| Problem::new(69, format!("cannot reach a daemon at {at}: {e}"));

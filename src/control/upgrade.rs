@@ -1,4 +1,4 @@
-//! `POST /v1/upgrade?file=`: another file in place of this one, for daemon and keeper.
+//! `POST /v1/upgrade?file=`: switches the daemon and the keeper to another binary.
 
 use std::path::PathBuf;
 
@@ -18,16 +18,17 @@ use super::params::Params;
 #[cfg(feature = "full")]
 use super::server::{ServerState, json};
 
-/// What was asked for, with the one answer: the trial run went well and the daemon is about to end, or why not.
+/// A request to upgrade, with the channel for its reply.
 #[derive(Debug)]
 pub struct Upgrade {
-    /// The new program.
+    /// The new binary.
     pub file: PathBuf,
-    /// Answer.
+    /// Receives `Ok` if the trial run succeeded and the daemon is about to exit, and otherwise the reason for
+    /// refusing.
     pub answer: oneshot::Sender<Result<(), Problem>>,
 }
 
-/// Where such wishes go.
+/// The channel that delivers upgrade requests to the daemon.
 pub type Upgrades = UnboundedSender<Upgrade>;
 
 #[cfg(feature = "full")]

@@ -1,5 +1,5 @@
-//! `GET /v1/availability` and `/v1/stretches`, `?path=&since=`: figures and time lines from the whole history, computed on
-//! a thread of their own.
+//! `GET /v1/availability` and `GET /v1/stretches`: availability figures and timelines. They are computed from
+//! the whole history, on a separate thread.
 
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -14,7 +14,7 @@ use crate::os::clock;
 use crate::record::availability::{self, Asked};
 use crate::record::steady::steady;
 
-/// `since` in milliseconds since 1970.
+/// `GET /v1/availability?path=&since=`. `since` is in milliseconds since the Unix epoch.
 pub(super) async fn availability<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
@@ -24,7 +24,7 @@ pub(super) async fn availability<H: DaemonApi>(
     computed(&server.daemon, path, params, availability::availability).await
 }
 
-/// Of one path.
+/// `GET /v1/stretches?path=&since=`: returns the intervals in which one path was up or down.
 pub(super) async fn stretches<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,

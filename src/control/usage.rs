@@ -1,4 +1,4 @@
-//! `GET /v1/usage?path=`: what each child uses, and what was counted of it. For those who draw curves and set alarms.
+//! `GET /v1/usage?path=`: the resource usage and counters of each child, for monitoring and alerting.
 
 use std::collections::BTreeMap;
 
@@ -16,29 +16,29 @@ use crate::record::format::is_within;
 use crate::record::tally::Restarted;
 use crate::runtime::view::Row;
 
-/// One child or supervisor.
+/// The resource usage and counters of one service or supervisor.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ChildUsage {
-    /// Full path.
+    /// The full path.
     pub path: String,
-    /// Generation that runs; 0: never started.
+    /// The current generation, or 0 if it was never started.
     pub generation: u64,
-    /// What it uses now; null: it has no process.
+    /// The current resource usage, or `None` if it has no process.
     pub used: Option<Usage>,
-    /// Restarts since the daemon's start, by reason.
+    /// The number of restarts since the daemon started, by reason.
     pub restarts: BTreeMap<Restarted, u64>,
-    /// How long its last start took until it was ready, milliseconds.
+    /// The time that its last start took to become ready, in milliseconds.
     pub ready_ms: Option<u64>,
 }
 
 impl ChildUsage {
-    /// Nothing is known but who it is.
+    /// Returns an entry with only the path and the generation filled in.
     pub fn of(row: &Row) -> ChildUsage {
         ChildUsage { path: row.path.clone(), generation: row.generation, ..ChildUsage::default() }
     }
 }
 
-/// Answers from a thread of its own: a thousand control groups are thousands of files.
+/// Handles the request on a separate thread, because a thousand cgroups mean reading thousands of files.
 pub(super) async fn usage<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,

@@ -1,6 +1,7 @@
-//! Finds the child that holds up another child, from the rows of the published view.
+//! Finds the child that blocks another child, from the rows of the published view.
 //!
-//! The daemon uses this to fail a request that can no longer succeed. The command line uses it to say what it is waiting for.
+//! The daemon uses this to fail a request that can no longer succeed. The command line uses it to say what it
+//! is waiting for.
 
 use std::collections::HashMap;
 
@@ -10,16 +11,16 @@ use crate::runtime::view::{Kind, Row, State};
 /// The child that has to change before another child can be up.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Cause<'a> {
-    /// It is starting, stopping or backing off, so waiting can succeed.
+    /// The child is starting, stopping or backing off, so waiting can succeed.
     Moving(&'a Row),
-    /// It is parked or stopped, so waiting is pointless.
+    /// The child is parked or stopped, so waiting is pointless.
     Stuck(&'a Row),
 }
 
 /// Rows, indexed by path.
 pub(crate) struct Rows<'a> {
     by_path: HashMap<&'a str, &'a Row>,
-    /// For each supervisor, the child that is most likely to hold up its siblings.
+    /// For each supervisor, the child that is most likely to block its siblings.
     busy_child: HashMap<&'a str, &'a Row>,
 }
 
@@ -46,7 +47,8 @@ impl<'a> Rows<'a> {
         self.by_path.get(path).copied()
     }
 
-    /// Follows dependencies, siblings and supervisors to the child that holds up `row`. That may be `row` itself.
+    /// Follows dependencies, siblings and supervisors to the child that blocks `row`. That may be `row`
+    /// itself.
     pub(crate) fn cause(&self, mut row: &'a Row) -> Cause<'a> {
         // The limit only matters for rows that contradict each other.
         for _ in 0..=self.by_path.len() {
@@ -105,7 +107,7 @@ pub(crate) fn describe(row: &Row) -> String {
     format!("{} {state}{}", row.path, in_parentheses(row.reason.as_deref()))
 }
 
-/// Describes the next change of a moving child, to follow the words "waiting for".
+/// Describes the next change of a child in transition, to follow the words "waiting for".
 pub(crate) fn next_change(row: &Row) -> String {
     let (change, detail) = match row.state {
         State::Stopping => ("to stop", None),

@@ -1,4 +1,4 @@
-//! What is on the screen, and what a key does to it. Nothing here draws or asks anybody.
+//! The state of the `top` screen, and how keys change it. This module does no drawing and no I/O.
 
 use std::collections::BTreeSet;
 
@@ -8,14 +8,14 @@ use crate::record::condition::{Status, Verdict};
 use crate::record::format::{is_within, leaf, parent};
 use crate::runtime::view::{Kind, Row};
 
-/// One child with what it uses.
+/// A child with its condition and resource usage.
 #[derive(Clone, Debug)]
 pub struct Child {
     pub row: Row,
     pub verdict: Verdict,
-    /// Percent of one processor; `None`: not known yet.
+    /// The CPU usage in percent of one CPU, or `None` if it is not known yet.
     pub cpu: Option<f64>,
-    /// Bytes.
+    /// The memory usage, in bytes.
     pub memory: Option<u64>,
 }
 
@@ -30,51 +30,51 @@ impl Child {
     }
 }
 
-/// By what the children are sorted.
+/// The sort order of the children.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sort {
-    /// As they start, supervisors above.
+    /// Start order, with each supervisor above its children.
     Tree,
     Cpu,
     Memory,
     Restarts,
 }
 
-/// Something is to be done.
+/// A command that the user has requested for a child.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Action {
-    /// `start`, `stop`, `restart`, `why`.
+    /// The command: `start`, `stop`, `restart` or `why`.
     pub verb: &'static str,
-    /// For whom.
+    /// The path of the child.
     pub path: String,
 }
 
-/// What keys mean at the moment.
+/// The input mode, which determines what keys do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// They move and choose.
+    /// Keys move the selection and choose commands.
     Choosing,
-    /// They are letters of a search (`false`) or of a filter (`true`).
+    /// Keys are typed into a search (`false`) or a filter (`true`).
     Typing(bool),
-    /// `y` does it.
+    /// The action is waiting for confirmation with `y`.
     Asking(Action),
-    /// A text is shown, from this line on.
+    /// A multi-line text is shown, scrolled to this line.
     Reading(usize),
-    /// Enough was seen.
+    /// The user has quit.
     Over,
 }
 
 pub struct Board {
     pub unicode: bool,
     pub children: Vec<Child>,
-    /// Why nothing new is known.
+    /// The error of a daemon that does not respond, in which case its rows are out of date.
     pub away: Option<String>,
     pub sort: Sort,
     pub mode: Mode,
-    /// What was typed.
+    /// The text typed for the current search or filter.
     pub typed: String,
     pub filter: String,
-    /// A line at the bottom, or the text that is read.
+    /// The message in the bottom line, or the lines shown in [`Mode::Reading`].
     pub told: Vec<String>,
     selected: Option<String>,
     folded: BTreeSet<String>,
@@ -100,7 +100,8 @@ impl Board {
         self.mode == Mode::Over
     }
 
-    /// The daemons were asked. `away`: why one did not answer; what is known of its tree stays.
+    /// Replaces the children with the result of a poll. If `away` has the error of a daemon that did not
+    /// respond, the missing trees are kept with an unknown condition.
     pub fn look(&mut self, mut found: Vec<Child>, away: Option<String>) {
         if away.is_some() {
             let tree = |child: &Child| child.row.path.split('/').next().map(str::to_owned);
@@ -115,7 +116,7 @@ impl Board {
         (self.children, self.away) = (found, away);
     }
 
-    /// What came of a wish.
+    /// Shows the result of an action. Several lines are shown in place of the table.
     pub fn tell(&mut self, told: Vec<String>) {
         if told.len() > 1 {
             self.mode = Mode::Reading(0);
@@ -123,7 +124,7 @@ impl Board {
         self.told = told;
     }
 
-    /// The children on the screen, in order.
+    /// Returns the visible children in display order.
     pub fn shown(&self) -> Vec<&Child> {
         let folded = |path: &str| self.folded.iter().any(|above| above != path && is_within(path, above));
         let wanted = |child: &&Child| self.filter.is_empty() || child.row.path.contains(&self.filter);
@@ -141,7 +142,7 @@ impl Board {
         shown
     }
 
-    /// How a child is called where it is shown: in the tree below its supervisor, else by its whole path.
+    /// Returns a child's label: its indented ID in the tree view, and otherwise its full path.
     pub fn name(&self, child: &Child) -> String {
         let path = &child.row.path;
         if self.sort != Sort::Tree || !self.filter.is_empty() {
@@ -152,13 +153,14 @@ impl Board {
         format!("{}{}{fold}", "  ".repeat(depth), if depth == 0 { path } else { leaf(path) })
     }
 
-    /// The place of the selected one among those shown.
+    /// Returns the index of the selected child among the visible ones.
     pub fn at(&self) -> usize {
         let selected = self.selected.as_deref();
         self.shown().iter().position(|child| Some(child.row.path.as_str()) == selected).unwrap_or(0)
     }
 
-    /// A key was pressed; `Some`: something is to be done now. Ctrl-C comes as a letter here, and ends this like any program.
+    /// Handles a key press, and returns the action to perform, if any. In raw mode Ctrl-C arrives as a key,
+    /// so it is handled here and quits.
     pub fn key(&mut self, key: KeyEvent) -> Option<Action> {
         if key.modifiers.contains(KeyModifiers::CONTROL) && key.code == KeyCode::Char('c') {
             self.mode = Mode::Over;

@@ -1,4 +1,4 @@
-//! The daemons that are looked at, each asked by itself: one that hangs holds up no other.
+//! Polls the daemons for `top`. Each is queried independently, so a hung daemon does not delay the others.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
@@ -19,15 +19,15 @@ use crate::os::clock;
 use crate::record::condition::{Report, Status};
 use crate::report::Code;
 
-/// What a daemon said, and when: microseconds.
+/// A daemon's status and usage, and the time of the response in microseconds.
 type Answer = Result<(Report, Vec<ChildUsage>, u64), Problem>;
 
 pub struct Daemons<'p> {
     place: &'p Place,
     runtime: Runtime,
-    /// By socket.
+    /// The state of each daemon, by socket.
     all: BTreeMap<PathBuf, Daemon>,
-    /// Processor time and moment of each generation, microseconds.
+    /// The previous CPU time of each path and generation, and when it was sampled. Both are in microseconds.
     before: HashMap<(String, u64), (u64, u64)>,
     /// The trees that gave up and whose daemon has exited, with the trees that were running when the history was read.
     failed: Option<(Vec<String>, Vec<Child>)>,
@@ -35,11 +35,11 @@ pub struct Daemons<'p> {
 
 #[derive(Default)]
 struct Daemon {
-    /// Was asked, and has not answered yet.
+    /// The query that the daemon has not answered yet.
     asked: Option<JoinHandle<Answer>>,
-    /// What it said last.
+    /// The children from its last response.
     children: Vec<Child>,
-    /// Why it says nothing since.
+    /// The error of its last query, if that failed.
     problem: Option<Problem>,
 }
 
@@ -49,7 +49,8 @@ impl<'p> Daemons<'p> {
         Ok(Daemons { place, runtime, all: BTreeMap::new(), before: HashMap::new(), failed: None })
     }
 
-    /// Everything that is known, with what it uses; and why something is not known any more.
+    /// Polls the daemons. Returns all known children with their usage, and the error of a daemon that does
+    /// not respond.
     pub fn look(&mut self) -> (Vec<Child>, Option<String>) {
         let sockets = self.place.sockets();
         self.all.retain(|socket, _| sockets.contains(socket));
@@ -59,7 +60,7 @@ impl<'p> Daemons<'p> {
             let mut asked = Vec::new();
             for socket in &sockets {
                 let daemon = all.entry(socket.clone()).or_default();
-                // Who has been silent for a while is not waited for again.
+                // Do not wait again for a daemon that has still not answered the previous query.
                 asked.push((socket, if daemon.asked.is_some() { now } else { until }));
                 daemon.asked.get_or_insert_with(|| tokio::spawn(ask(socket.clone())));
             }
@@ -82,7 +83,7 @@ impl<'p> Daemons<'p> {
         let daemons = || sockets.iter().filter_map(|socket| self.all.get(socket));
         let is_silent = |problem: &&Problem| problem.code == Code::TryAgain.number();
         let problems = || daemons().filter_map(|daemon| daemon.problem.as_ref());
-        // Of a daemon that is no more nothing is shown, as long as there is another.
+        // Hide the children of a daemon that has exited, but keep those of one that is only unresponsive.
         let there =
             daemons().filter(|daemon| daemon.problem.as_ref().is_none_or(|problem| is_silent(&problem)));
         let shown = |daemon: &Daemon| -> Vec<Child> {
@@ -124,7 +125,7 @@ impl<'p> Daemons<'p> {
 
 async fn ask(socket: PathBuf) -> Answer {
     let rows = client::ask(Method::GET, &socket, "/v1/status").await?;
-    // An older daemon does not tell.
+    // An older daemon has no usage endpoint.
     let usage = client::ask(Method::GET, &socket, "/v1/usage").await.unwrap_or_default();
     Ok((rows, usage, clock::now().0 * 1000))
 }
@@ -163,7 +164,7 @@ mod tests {
         std::thread::spawn(move || {
             for (n, mut stream) in answers.incoming().flatten().enumerate() {
                 let _ = stream.read(&mut [0; 4096]);
-                // Each question is answered with a row of its own; as an answer about use it is none.
+                // Every request gets a different row. For the usage request this is not a valid response.
                 let body = serde_json::to_string(&[blank(&format!("b/{n}"))]).unwrap();
                 let _ = write!(stream, "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len());
             }

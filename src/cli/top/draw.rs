@@ -1,4 +1,4 @@
-//! The board as it looks.
+//! Draws the `top` screen.
 
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
@@ -41,7 +41,7 @@ fn summary(board: &Board) -> Line<'static> {
     let trees = board.children.iter().filter(|child| !child.row.path.contains('/'));
     let worst = trees.map(|tree| tree.verdict.condition).max_by_key(|condition| condition.urgency());
     let condition = worst.unwrap_or(Condition::Unknown);
-    // Of nobody the sum is -0.
+    // The sum of no values is -0.0, and adding 0.0 removes the sign.
     let cpu = services().filter_map(|child| child.cpu).sum::<f64>() + 0.0;
     let memory: u64 = services().filter_map(|child| child.memory).sum();
     let text = format!("{}, {count}   {cpu:.0}% CPU   {}", condition.name(), size(memory));
@@ -107,9 +107,9 @@ fn children(frame: &mut Frame<'_>, area: Rect, board: &Board) {
     frame.render_stateful_widget(table, area, &mut state);
 }
 
-/// Of the columns those that leave room for the names on so narrow a terminal.
+/// Drops the columns that do not fit, so that a narrow terminal still has room for the names.
 fn that_fit<T>(width: u16, columns: Vec<T>) -> Vec<T> {
-    // From which width on each is shown, in their order.
+    // The minimum terminal width at which each column is shown.
     const SHOWN_FROM: [u16; 7] = [0, 64, 36, 44, 28, 54, 72];
     columns.into_iter().zip(SHOWN_FROM).filter(|(_, from)| width >= *from).map(|(column, _)| column).collect()
 }
@@ -121,7 +121,7 @@ fn bottom(board: &Board) -> Line<'static> {
         (Mode::Asking(action), _) => Line::from(format!("{} {}? y/n", action.verb, action.path)).bold(),
         (Mode::Reading(_), _) => Line::from("Up and Down scroll; any other key goes back").dim(),
         (_, Some(told)) => Line::from(told.clone()).bold(),
-        // On a narrow terminal the last ones are not seen.
+        // On a narrow terminal the last entries are cut off.
         _ => Line::from("q quit  Enter why  r restart  s start  x stop  F3 search  F4 filter  F5 tree  F6 sort  space fold").dim(),
     }
 }
@@ -137,7 +137,7 @@ fn paint(colour: Colour) -> Style {
     }
 }
 
-/// `64.2M`.
+/// Formats a size, such as `64.2M`.
 fn size(bytes: u64) -> String {
     let mut value = bytes as f64;
     for unit in ["B", "K", "M", "G"] {

@@ -1,4 +1,5 @@
-//! Checks the published view against the forecast of an apply. This is what exit code 0 of `apply` stands for.
+//! Checks the published view against the forecast of an apply. This defines what exit code 0 of `apply`
+//! guarantees.
 
 use std::collections::HashSet;
 
@@ -11,11 +12,11 @@ use crate::record::format::from_rfc3339;
 use crate::runtime::apply::{Forecast, What};
 use crate::runtime::view::{Kind, Row, State, View};
 
-/// How far an apply has come.
+/// The progress of an apply.
 pub(super) enum Progress {
-    /// Everything that it starts is up.
+    /// Everything that the apply starts is up.
     Done,
-    /// The text completes the words "waiting for".
+    /// The apply is not finished. The text completes the phrase "waiting for".
     Waiting(String),
     /// Waiting is pointless. `path` and `generation` identify the process whose output explains why. `why` describes the
     /// present state, and `history` is still true after a rollback.
@@ -37,7 +38,7 @@ pub(super) struct Expected<'a> {
     root: Option<&'a str>,
     /// The paths that start or restart.
     starting: Vec<Start>,
-    /// Later generations were started by this apply.
+    /// The highest generation before the apply. Higher ones were started by it.
     last_generation: u64,
 }
 
@@ -58,7 +59,8 @@ impl<'a> Expected<'a> {
         is_more
     }
 
-    /// `is_carried_out`: the engine has issued every stop and start that it can issue.
+    /// Evaluates the progress of the apply. `is_carried_out` is whether the engine has issued every stop and
+    /// start that it can.
     pub(super) fn progress(&self, view: &View, is_carried_out: bool) -> Progress {
         let rows = Rows::new(view.rows());
         let (mut waiting, mut blocked) = (None, None);

@@ -1,7 +1,8 @@
-//! What a successful request guarantees, checked against the published view. `docs/reference/exit-codes.md` has the list.
+//! What a successful request guarantees, checked against the published view. `docs/reference/exit-codes.md`
+//! has the list.
 //!
-//! The engine answers as OTP does: a supervisor has started even if one of its children is parked, and the answer to a restart
-//! does not cover the siblings that restart with the child. An operator expects more.
+//! The engine replies as OTP does: a supervisor has started even if one of its children is parked, and the
+//! reply to a restart does not cover the siblings that restart with the child. An operator expects more.
 
 use std::collections::HashSet;
 use std::iter::successors;
@@ -23,7 +24,7 @@ pub(super) struct Promise {
     pub(super) became_ready: HashSet<String>,
 }
 
-/// How far a [`Promise`] is.
+/// Whether a [`StartGuarantee`] has been met.
 #[derive(Debug, PartialEq)]
 pub(super) enum Progress {
     Kept,
@@ -32,7 +33,7 @@ pub(super) enum Progress {
 }
 
 impl Promise {
-    /// Records what `verb` promises for `path` and `siblings`. `view` is the view before the request.
+    /// Records what `verb` guarantees for `path` and `siblings`. `view` is the view before the request.
     pub(super) fn new(verb: &'static str, path: &str, siblings: &[String], view: &View) -> Promise {
         let roots: HashSet<String> = siblings.iter().cloned().chain([path.to_owned()]).collect();
         let is_down = |row: &Row| matches!(row.state, State::Stopped | State::Parked);
@@ -59,7 +60,7 @@ impl Promise {
         })
     }
 
-    /// Checks the promise after the engine has reported success.
+    /// Checks the guarantee after the engine has reported success.
     pub(super) fn progress(&self, view: &View) -> Progress {
         let is_missing = |row: &&Row| {
             // The engine's answer covers the requested child itself.
@@ -137,7 +138,7 @@ fn has_finished(row: &Row, rows: &Rows<'_>) -> bool {
         && holder(&row.path, rows).is_none()
 }
 
-/// Returns whether `path` is one of `roots` or lies below one of them.
+/// Returns whether `path` is one of `roots` or is below one of them.
 pub(super) fn is_below_any(path: &str, roots: &HashSet<String>) -> bool {
     successors(Some(path), |path| parent(path)).any(|path| roots.contains(path))
 }

@@ -18,7 +18,8 @@ pub(crate) struct ClusterReport {
 }
 
 impl ClusterReport {
-    /// `published` returns the verdict of a group's owner. Owners publish none for a group that is well.
+    /// Computes the verdict of each group. `published` returns the verdict of a group's owner. Owners publish
+    /// none for a healthy group.
     pub(crate) fn assess(sheet: Sheet, published: impl Fn(&str) -> Option<Verdict>) -> ClusterReport {
         let verdict = |part: &Part| (part.group.clone(), assess(&sheet, part, published(&part.group)));
         ClusterReport { verdicts: sheet.groups.iter().map(verdict).collect(), sheet }

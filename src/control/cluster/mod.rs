@@ -1,7 +1,8 @@
-//! `/v1/cluster`: what this node knows of its cluster, and the words of persons that go into its register.
+//! `/v1/cluster`: the cluster status as this node sees it, and operator commands that are written to the
+//! cluster state.
 //!
-//! A word is answered when it stands in the register and this node has seen it there; whoever is concerned acts when its watch shows
-//! it. What then becomes of it is seen in the next sheets.
+//! A command is answered once it is stored in the cluster state and this node has seen it there. The affected
+//! nodes act when their watches report it, and the result appears in later status responses.
 
 pub(crate) mod condition;
 pub mod sheet;
@@ -26,13 +27,13 @@ use crate::record::steady::steady;
 use condition::ClusterReport;
 use sheet::{Foretold, Sheet};
 
-/// A word that is not in the register by then may get there still.
+/// How long to wait for a command to be stored. It may still take effect after the timeout.
 const TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Verbs of `POST /v1/cluster/{verb}`.
+/// The commands of `POST /v1/cluster/{verb}`.
 const VERBS: &str = "move, drain, undrain, maintenance, pause, forgive, start, confirm, remove, restored";
 
-/// `GET /v1/cluster`.
+/// `GET /v1/cluster`: returns the cluster status.
 pub(super) async fn show<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     params: Params,
@@ -45,7 +46,7 @@ pub(super) async fn show<H: DaemonApi>(
     Ok(json(StatusCode::OK, &ClusterReport::assess(sheet, |group| handle.trouble(group))))
 }
 
-/// `GET /v1/cluster/fence?node=`: whether the fence agents for a node would do; nothing is switched.
+/// `GET /v1/cluster/fence?node=`: tests the fence agents of a node without changing its power state.
 pub(super) async fn look<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
@@ -55,8 +56,8 @@ pub(super) async fn look<H: DaemonApi>(
     Ok(json(StatusCode::OK, &handle(&server)?.look(&node).await))
 }
 
-/// `GET /v1/cluster/record`: what this node has recorded of its part, as far back as its history goes, and the starts of its
-/// services, for an audit.
+/// `GET /v1/cluster/record`: returns the cluster events and service starts in this node's whole history, for
+/// an audit.
 pub(super) async fn record<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     params: Params,
@@ -77,7 +78,7 @@ pub(super) async fn record<H: DaemonApi>(
     Ok(json(StatusCode::OK, &facts))
 }
 
-/// `GET /v1/cluster/foresee?dead=A,B`.
+/// `GET /v1/cluster/foresee?dead=A,B`: predicts where the failover groups would go if these nodes failed.
 pub(super) async fn foresee<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
@@ -98,7 +99,7 @@ pub(super) async fn foresee<H: DaemonApi>(
     Ok(json(StatusCode::OK, &foretold))
 }
 
-/// `POST /v1/cluster/VERB?group=&node=&on=&lasts=&text=`.
+/// `POST /v1/cluster/COMMAND?group=&node=&on=&lasts=&text=`.
 pub(super) async fn ask<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     Path(verb): Path<String>,

@@ -1,7 +1,7 @@
-//! What one node knows of its cluster, as JSON: what `woodward cluster` shows.
+//! The cluster status as one node sees it, in the JSON form that `woodward cluster` shows.
 //!
-//! Made of the view the cluster has published; nothing here asks anybody. Times are milliseconds; moments are by the wall
-//! clock, since 1970, of whoever wrote them.
+//! It is built from the cluster's published view, without any I/O. Durations are in milliseconds. Timestamps
+//! are in milliseconds since the Unix epoch, by the wall clock of the node that wrote them.
 
 use serde::{Deserialize, Serialize};
 use woodward_engine::Time;
@@ -12,230 +12,235 @@ use crate::cluster::looks::Look;
 use crate::cluster::messages;
 use crate::store::Seat;
 
-/// A cluster as one node sees it.
+/// The cluster status as one node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Sheet {
-    /// Who places the groups, if not woodward: `pacemaker`.
+    /// The cluster backend that places the groups, if it is not woodward: `pacemaker`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub engine: Option<String>,
-    /// Name of the cluster.
+    /// The name of the cluster.
     pub cluster: String,
-    /// Who says so.
+    /// The node that reports this status.
     pub node: String,
-    /// When, by its wall clock.
+    /// The time of the report, by that node's wall clock.
     pub at: u64,
-    /// Up to which revision of the register.
+    /// The latest revision of the cluster state that the node has seen.
     pub revision: u64,
-    /// Its right to run groups; null: it has none.
+    /// The node's lease, or `None` if it has none.
     pub term: Option<Term>,
-    /// Why it has none.
+    /// Why the node has no lease.
     #[serde(default)]
     pub absence: Option<Away>,
-    /// Who wants nothing to happen by itself.
+    /// The operator who turned on maintenance mode, in which nothing happens automatically.
     pub maintenance: Option<Word>,
-    /// For how long services run on without the store, by that word; null: they do not.
+    /// The time left of a pause, during which services keep running without etcd. `None` if the cluster is
+    /// not paused.
     #[serde(default)]
     pub pause: Option<u64>,
-    /// Members of the store.
+    /// The members of the etcd cluster.
     pub store: Vec<Member>,
-    /// All nodes that are known, in the order of their names.
+    /// All known nodes, sorted by name.
     pub nodes: Vec<Node>,
-    /// All groups that are known, in the order in which they start.
+    /// All known failover groups, in start order.
     pub groups: Vec<Part>,
-    /// What came of the last look at each fence agent.
+    /// The result of the last test of each fence agent.
     #[serde(default)]
     pub agents: Vec<Look>,
-    /// Nodes whose settings differ from those of others where they should not.
+    /// The nodes that differ from the others in settings that must match.
     #[serde(default)]
     pub differ: Vec<String>,
 }
 
-/// Why a node may run nothing.
+/// Why a node has no lease and may not run any group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Away {
-    /// The store does not answer.
+    /// etcd does not respond.
     NoStore,
-    /// It is older than what was seen of it: restored, or emptied.
+    /// etcd is at an older revision than the node has already seen, because it was restored or emptied.
     StoreOlder,
-    /// It is another one than before.
+    /// etcd was replaced by a different cluster.
     StoreReplaced,
-    /// Another machine has this node's name, and is at work.
+    /// Another active machine has the same node name.
     NameTaken,
-    /// It joins in a moment.
+    /// The node is about to join.
     Joins,
-    /// It has left.
+    /// The node has left the cluster.
     Left,
 }
 
-/// The right to run groups.
+/// A node's lease: its time-limited permission to run failover groups.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Term {
-    /// Its number.
+    /// The number of the term, which identifies the lease.
     pub number: u64,
-    /// Left of it, if no further beat is confirmed.
+    /// The time until the lease expires if no further heartbeat is confirmed.
     pub left: u64,
 }
 
-/// A person's word.
+/// The operator who gave a command, and the reason.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Word {
-    /// Who asked for it.
+    /// The name of the operator.
     pub by: String,
-    /// The reason that was given with it.
+    /// The reason that the operator gave.
     pub text: Option<String>,
 }
 
-/// A member of the store.
+/// A member of the etcd cluster.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Member {
-    /// Its address.
+    /// The address of the member.
     pub member: String,
-    /// It led the store when it was last asked.
+    /// Whether it was the leader when it was last queried.
     pub leads: bool,
-    /// Why it cannot be used.
+    /// Why the member cannot be used.
     pub fault: Option<String>,
 }
 
-/// What is seen of a node.
+/// The state of a node, as the reporting node observes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Seen {
-    /// Its beats come.
+    /// Its heartbeats are arriving.
     Alive,
-    /// They do not, for its `wait`.
+    /// No heartbeat has arrived for its `wait` time.
     Silent,
-    /// Its term was ended by another node, and it has not joined anew.
+    /// Another node ended its term, and it has not rejoined.
     Fenced,
-    /// It is no member: it has never joined, or left in order.
+    /// It is not a member: it never joined, or it left cleanly.
     Absent,
 }
 
-/// A node.
+/// The status of one node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Node {
-    /// Its name.
+    /// The name of the node.
     pub name: String,
-    /// What is seen of it.
+    /// Its observed state.
     pub state: Seen,
-    /// Since its last beat was seen to change; null: it was never seen, or is the one that says so.
+    /// The time since its last heartbeat was seen. `None` if none was ever seen, or if this is the reporting
+    /// node.
     pub silent: Option<u64>,
-    /// Who drained it.
+    /// The operator who drained it, if it is drained.
     pub drained: Option<Word>,
-    /// Its last term.
+    /// The number of its latest term.
     pub term: Option<u64>,
-    /// When that began, by its wall clock.
+    /// The start of that term, by the node's own wall clock.
     pub joined: Option<u64>,
-    /// Who ended that term.
+    /// The node that ended that term.
     pub fenced_by: Option<String>,
-    /// What is known of its power after that: `off`, `tried`, `failed`; null: nobody has to see to it, or another node does.
+    /// The result of powering it off after that: `off`, `tried` or `failed`. `None` if that is not required,
+    /// or if another node is responsible.
     #[serde(default)]
     pub power: Option<String>,
-    /// Its rhythm: `beat`, `hold`, `wait`.
+    /// Its timing profile: `beat`, `hold` and `wait`.
     pub timing: Option<[u64; 3]>,
-    /// The groups it has.
+    /// The failover groups that it owns.
     pub groups: Vec<String>,
-    /// The groups whose trees it has.
+    /// The failover groups whose tree files it has.
     pub trees: Vec<String>,
 }
 
-/// A group.
+/// The status of one failover group.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Part {
-    /// Its name.
+    /// The name of the group.
     pub group: String,
-    /// Who has it; null: nobody.
+    /// The node that owns the group, if any.
     pub node: Option<String>,
-    /// Who had it before.
+    /// The previous owner.
     pub from: Option<String>,
-    /// Since which revision: its fencing token.
+    /// The revision at which the current owner was assigned. It is also the fencing token.
     pub epoch: u64,
-    /// Since when, by the wall clock of who decided it.
+    /// The time of the assignment, by the wall clock of the node that made it.
     pub since: u64,
-    /// Who decided it.
+    /// The node that made the assignment.
     pub by: Option<String>,
-    /// Why, in a clause.
+    /// The reason for the assignment, as a clause.
     pub why: String,
-    /// `starting`, `active`, `stopping`, `stopped`; null: not known of this epoch, or its node is not at work.
+    /// `starting`, `active`, `stopping` or `stopped`. `None` if no phase is known for this epoch, or if the
+    /// owner is not alive.
     pub phase: Option<String>,
-    /// Since when it is in that phase, by the owner's wall clock.
+    /// The start of that phase, by the owner's wall clock.
     pub phase_since: Option<u64>,
-    /// What its last start took, from ownership to ready.
+    /// The duration of the group's last start, from taking ownership to being ready.
     pub start_took: Option<u64>,
-    /// What its last stop took.
+    /// The duration of the group's last stop.
     pub stop_took: Option<u64>,
-    /// Where a person wants it.
+    /// An operator's pending request to move the group.
     pub wish: Option<Wish>,
-    /// A better node that is asked whether it could run it, and what it says.
+    /// The check of whether a preferred node could run the group, if one is in progress.
     pub probe: Option<Probe>,
-    /// What it waits for before another node takes it over, in a clause.
+    /// What must happen before another node can take the group over, as a clause.
     #[serde(default)]
     pub waits: Option<String>,
-    /// Nodes that have other versions of its tree than this one, or than each other.
+    /// The nodes whose version of the tree differs from the reporting node's, or from each other's.
     #[serde(default)]
     pub differ: Vec<String>,
-    /// Of each node of its list, best first, what keeps it from running there.
+    /// The nodes in the group's list, most preferred first, with what keeps the group from running on each.
     pub candidates: Vec<Candidate>,
 }
 
-/// A person wants a group elsewhere.
+/// An operator's request to move a failover group.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Wish {
-    /// Where; null: anywhere else.
+    /// The target node, or `None` for any other node.
     pub to: Option<String>,
-    /// Who asked for it, and why.
+    /// The operator who requested the move, and the reason.
     pub by: Word,
 }
 
-/// A failback is being tried out.
+/// A check, before a failback, of whether a node can run the group.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Probe {
-    /// On which node.
+    /// The node that is checked.
     pub node: String,
-    /// Whether it could run there; null: not known yet.
+    /// Whether the group could run there, or `None` if that is not known yet.
     pub able: Option<bool>,
-    /// Why not.
+    /// Why the group could not run there.
     pub why: Option<String>,
 }
 
-/// A node that may run a group.
+/// A node that is listed for a failover group.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Candidate {
-    /// Its name.
+    /// The name of the node.
     pub node: String,
-    /// Clauses about it; empty: it could, or does.
+    /// The reasons why the group cannot run there, as clauses. Empty if it can or already does.
     pub why_not: Vec<String>,
-    /// The group has given up there: since when, and for how long it is avoided.
+    /// The record of the group giving up on this node, which is avoided for a while afterwards.
     pub avoided: Option<Avoided>,
 }
 
-/// A group has given up on a node.
+/// The record that a failover group gave up on a node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Avoided {
-    /// Its last words.
+    /// Why the group gave up.
     pub why: String,
-    /// When, by that node's wall clock.
+    /// When it gave up, by that node's wall clock.
     pub since: u64,
-    /// Left of the time for which it is avoided, by the clock of who says so.
+    /// How much longer the node is avoided, by the reporting node's clock.
     pub left: u64,
 }
 
-/// What would become of a group.
+/// The predicted outcome for one failover group if its node fails.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Foretold {
-    /// Name of the group.
+    /// The name of the group.
     pub group: String,
-    /// Where it is.
+    /// Its current node.
     pub from: String,
-    /// Where it would go; null: it would stay down.
+    /// The node that it would move to, or `None` if it would stay down.
     pub to: Option<String>,
-    /// Of each node why not, if it would stay down.
+    /// If it would stay down, why each node cannot take it.
     pub why: Option<String>,
-    /// Its place among those that start there, from 1.
+    /// Its position in the start order on the new node, starting at 1.
     pub order: usize,
-    /// From the death of its node until it is up elsewhere; null: its start was never measured, or it waits for fencing.
+    /// The predicted time from the failure until the group is up again. `None` if its start was never
+    /// measured, or if it waits for fencing.
     pub predicted: Option<u64>,
-    /// Of that, what its last start took.
+    /// The part of that time that the start takes, based on the last start.
     pub start_took: Option<u64>,
 }
 
@@ -265,7 +270,8 @@ impl From<Seat> for Member {
 }
 
 impl Sheet {
-    /// The sheet of a view. `now` is the clock of the view's times, `wall` milliseconds since 1970.
+    /// Builds the status from a view. `now` is on the clock that the view uses, and `wall` is in milliseconds
+    /// since the Unix epoch.
     pub fn of(view: &View, cluster: &str, store: Vec<Seat>, now: Time, wall: u64) -> Sheet {
         let left = |deadline: Time| ms(deadline.since(now));
         Sheet {
@@ -286,7 +292,8 @@ impl Sheet {
         }
     }
 
-    /// Whether a group is up, as far as this node can know: its node is at work and says so.
+    /// Returns whether a group is up as far as this node can tell: its owner is alive and reports it as
+    /// active.
     pub fn is_up(&self, part: &Part) -> bool {
         let node = part.node.as_deref().and_then(|node| self.node(node));
         let own = part.node.as_deref() == Some(&self.node);
@@ -295,19 +302,19 @@ impl Sheet {
             && (!own || self.term.is_some())
     }
 
-    /// A group by its name.
+    /// Returns the failover group with this name.
     pub fn group(&self, name: &str) -> Option<&Part> {
         self.groups.iter().find(|part| part.group == name)
     }
 
-    /// A node by its name.
+    /// Returns the node with this name.
     pub fn node(&self, name: &str) -> Option<&Node> {
         self.nodes.iter().find(|node| node.name == name)
     }
 }
 
 impl Foretold {
-    /// What a view foresees of a group.
+    /// Converts the engine's prediction for one group.
     pub fn of(view: &View, foreseen: &Foreseen) -> Foretold {
         let state = view.register.state(&foreseen.group);
         Foretold {
@@ -322,7 +329,7 @@ impl Foretold {
     }
 }
 
-/// All names of nodes: those that have joined, and those that groups name.
+/// Returns the names of all nodes that have joined or that a group lists.
 fn nodes(view: &View) -> Vec<Name> {
     let joined = view.register.entries.keys().filter_map(|key| match key {
         Key::Epoch(node) | Key::Drained(node) => Some(node.clone()),
@@ -335,7 +342,7 @@ fn nodes(view: &View) -> Vec<Name> {
     all
 }
 
-/// All names of groups: those whose trees are here, in the order in which they start; then the others.
+/// Returns the names of all groups. Those whose trees are on this node come first, in start order.
 fn groups(view: &View) -> Vec<Name> {
     let mut all: Vec<Name> = view.groups.iter().map(|group| group.name.clone()).collect();
     let owned = view.register.entries.keys().filter_map(|key| match key {
@@ -350,8 +357,10 @@ fn groups(view: &View) -> Vec<Name> {
     all
 }
 
-/// What is seen of a node, and since when no beat of it was. One whose beats do not come may run on, in a pause, or because this
-/// node is the one that hears nothing: nobody knows, and it is not called alive.
+/// Returns the observed state of a node and the time since its last heartbeat.
+///
+/// A node whose heartbeats are missing is not reported as alive. It may still be running, during a pause or
+/// because this node is the one cut off, but that cannot be known.
 fn seen(view: &View, name: &Name, now: Time) -> (Seen, Option<u64>) {
     let sight = view.seen.iter().find(|(node, _)| node == name).map_or(Sight::Absent, |(_, sight)| *sight);
     let timing = view.register.member(name).map_or(Timing::NORMAL, |member| member.timing);
@@ -368,8 +377,8 @@ fn seen(view: &View, name: &Name, now: Time) -> (Seen, Option<u64>) {
     }
 }
 
-/// Nodes that say something else than this one of the text of a tree, or, without a name, of their settings; all of them if this one
-/// says nothing of it.
+/// Returns the nodes whose version of the tree `of` differs from this node's. With an empty name, compares
+/// the settings instead. If this node has no version, the first member is the reference.
 fn differ(view: &View, of: &Name) -> Vec<String> {
     let members = nodes(view).into_iter().filter_map(|node| {
         let member = view.register.member(&node).filter(|member| member.fenced.is_none())?;
@@ -384,7 +393,7 @@ fn differ(view: &View, of: &Name) -> Vec<String> {
     others.map(|(node, _)| node.to_string()).collect()
 }
 
-/// What a group waits for whose node is dead.
+/// Describes the fencing that a group is waiting for after its node has died.
 fn waits(view: &View, rules: &Group) -> Option<String> {
     let node = view.register.owner(&rules.name)?.1.node.as_ref()?;
     let ended = view.register.member(node)?.fenced.as_ref().is_some_and(|by| by != node);
@@ -431,7 +440,7 @@ fn one_group(view: &View, name: &Name, now: Time, wall: u64) -> Part {
     let owner = owned.map(|(_, owner)| owner);
     let epoch = owned.map_or(0, |(epoch, _)| epoch.0);
     let state = register.state(name);
-    // What a node has said of a group is true as long as it is at work.
+    // A phase that the owner reported is only valid while the owner is alive.
     let at_work =
         owner.and_then(|owner| owner.node.as_ref()).is_none_or(|node| seen(view, node, now).0 == Seen::Alive);
     let phase = state.filter(|state| state.epoch.0 == epoch && at_work);
@@ -445,7 +454,7 @@ fn one_group(view: &View, name: &Name, now: Time, wall: u64) -> Part {
         by: owner.map(|owner| owner.by.to_string()),
         why: match owner {
             Some(owner) => messages::why(&owner.why),
-            // A register that was read has one.
+            // The revision is 0 only if the cluster state has never been read.
             None if register.revision == 0 => "unknown: etcd has not responded yet".to_owned(),
             None => "it has not been placed yet".to_owned(),
         },

@@ -1,4 +1,5 @@
-//! The server and the client against each other, over real sockets, with a house without processes.
+//! Tests the server and the client against each other over real sockets, with a fake daemon that has no
+//! processes.
 
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -32,7 +33,7 @@ use crate::runtime::view::View;
 use crate::runtime::view::{Kind, Row};
 use crate::runtime::{Closed, InstanceError, ServiceAction, ServiceActionError, Who};
 
-/// A daemon without processes. Each request makes one fact of it and gets `reply`.
+/// A daemon without processes. Each request produces one event and is answered with `reply`.
 #[derive(Clone)]
 struct Fake {
     rows: Arc<Vec<Arc<Row>>>,
@@ -40,7 +41,7 @@ struct Fake {
     lines: Sender<Arc<Line>>,
     asked: Arc<Mutex<Vec<(String, Verb, Who)>>>,
     reply: Reply,
-    /// The thread that answers.
+    /// The server's thread.
     thread: Arc<OnceLock<ThreadId>>,
 }
 
@@ -58,7 +59,7 @@ impl Fake {
         }
     }
 
-    /// Serves it on `socket` from a thread of its own, for as long as the test's process lives.
+    /// Serves this daemon on `socket` from its own thread, until the test process exits.
     fn serve(self, socket: &Path) {
         let listener = bind(socket, None).unwrap();
         std::thread::spawn(move || {
@@ -160,7 +161,7 @@ impl DaemonApi for Fake {
         self.asked.lock().unwrap().push((path.to_owned(), verb, who));
         let fact = FactLine::note(9, 1, path, 2, "start_failed", "start failed: exit 42".to_owned());
         if !matches!(self.reply, Reply::Error(ErrorKind::Held)) {
-            // Nobody may be listening.
+            // There may be no subscriber.
             let _ = self.facts.send(Arc::new(fact));
         }
         Ok(self.reply.clone())
@@ -219,7 +220,7 @@ fn row(path: &str) -> Row {
     }
 }
 
-/// The fourth is of the next generation.
+/// Returns an output line. Lines from number 4 on belong to the next generation.
 fn line(seq: u64) -> Arc<Line> {
     Arc::new(Line {
         seq,
@@ -248,13 +249,13 @@ fn plan(id: &str) -> Plan {
     }
 }
 
-/// A host on which sockets are in `dirs` only.
+/// Returns a host whose only socket directories are `dirs`.
 fn host(dirs: &[&Path]) -> Host {
     let runtime = dirs.iter().map(|dir| dir.to_path_buf()).collect();
     Host { uid: geteuid().as_raw(), runtime, named: false, others: Vec::new(), state: None }
 }
 
-/// One request as curl would send it; head and body of the answer.
+/// Sends one request as `curl` would, and returns the status line and the body of the response.
 fn http(socket: &Path, request: &str) -> (String, String) {
     let mut stream = UnixStream::connect(socket).unwrap();
     stream.set_read_timeout(Some(crate::wait::timeout())).unwrap();
@@ -429,7 +430,8 @@ fn members_of_a_group_that_was_named_are_let_in() {
         |uid, gid| Peer { uid: Some(uid), gid: Some(gid), name: None }.may(1000, Some(Gid::from_raw(50)));
     assert!(may(1001, 50) && may(1000, 7));
     assert!(!may(1001, 7));
-    // By the list of its user: `daemon` is in its own group, whichever the process has now.
+    // The user's group list counts too: the user `daemon` is in its own group, whatever the group ID of the
+    // process is.
     let Ok(Some(daemon)) = User::from_name("daemon") else { panic!("every system has a user daemon") };
     let peer = Peer { uid: Some(daemon.uid.as_raw()), gid: Some(4711), name: None };
     assert!(peer.may(1000, Some(daemon.gid)));
@@ -450,7 +452,7 @@ fn a_follower_gets_what_is_and_what_comes_once() {
         reader.read_line(&mut text).unwrap();
         if let Ok(line) = serde_json::from_str::<Line>(&text) {
             if line.seq == 3 {
-                // 3 is known already and must not come twice.
+                // Line 3 was already sent and must not be repeated.
                 for seq in 3..=5 {
                     sender.send(super::tests::line(seq)).unwrap();
                 }
@@ -475,7 +477,8 @@ fn a_follower_that_is_too_slow_is_told_how_much_it_missed() {
         text.clear();
         reader.read_line(&mut text).unwrap();
     }
-    // More than socket, batches and broadcast hold together, and nobody reads; the sender never waits.
+    // Send more than the socket, the batches and the broadcast can hold while the client is not reading. The
+    // sender never blocks.
     let long = "x".repeat(64 * 1024);
     for seq in 4..300 {
         sender.send(Arc::new(Line { text: long.clone(), ..(*line(seq)).clone() })).unwrap();
@@ -509,11 +512,11 @@ fn a_follower_that_goes_away_leaves_nothing_behind() {
     wait_for(|| sender.receiver_count() == 0);
 }
 
-/// Waits until `condition` holds, with a bound.
+/// Waits until `condition` is true, and panics after a timeout.
 fn wait_for(condition: impl Fn() -> bool) {
     let end = crate::os::clock::now() + crate::wait::timeout();
     while !condition() {
-        assert!(crate::os::clock::now() < end, "waited in vain");
+        assert!(crate::os::clock::now() < end, "timed out waiting for the condition");
         Client::pause(Duration::from_millis(5));
     }
 }
