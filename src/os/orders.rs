@@ -1,4 +1,4 @@
-//! What the daemon asks for, on its way to the keeper.
+//! Sends the daemon's requests to the keeper, and tracks the generation and the cgroup of each service.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -18,17 +18,17 @@ use super::{Launch, Role, Scope, Sink, SpawnError, clock, limits, stage};
 use crate::plan::KillMode;
 use crate::plan::resources::Resources;
 
-/// So many starts may wait for the keeper: more than can hang there in their exec. Of those that are asked for all the same, the
-/// images are in files: thousands would leave the keeper's memory full of holes.
+/// The number of starts that should wait for the keeper at once. It is more than can hang in exec there. Any
+/// further starts pass their images in files, because thousands of images would fragment the keeper's heap.
 const UNDER_WAY: usize = 128;
 
 impl Client {
     pub fn lock(&self) -> MutexGuard<'_, Table> {
-        // A sink that panicked did so without the lock.
+        // Sinks run without the lock, so a panic in one cannot leave the table inconsistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sends an order. Small ones go together as long as the table is corked.
+    /// Sends a request. Small requests are batched while the table is corked.
     pub fn order(&self, table: &mut Table, order: &Order, descriptors: Vec<Descriptor>) {
         let small = matches!(
             order,
@@ -47,7 +47,7 @@ impl Client {
         }
     }
 
-    /// Sends the orders that have waited for each other; none waits from now on.
+    /// Sends the batched requests and stops batching.
     pub fn uncork(&self, table: &mut Table) {
         table.corked = false;
         self.send_waiting(table);
@@ -59,7 +59,7 @@ impl Client {
         }
     }
 
-    /// Sends the message, or puts it at the end of the queue.
+    /// Sends the current message, or queues it if the channel is full.
     fn post(&self, table: &mut Table, descriptors: Vec<Descriptor>) {
         let Table { message, queue, .. } = table;
         if !queue.is_empty() || !send(self.channel.get_ref(), message.bytes(), &descriptors) {
@@ -69,7 +69,7 @@ impl Client {
         message.clear();
     }
 
-    /// Sends what is in the queue; false: the channel is full.
+    /// Sends the queued messages. Returns false if the channel is still full.
     pub fn flush(&self) -> bool {
         let mut table = self.lock();
         while let Some((bytes, descriptors)) = table.queue.front() {
@@ -91,7 +91,7 @@ impl Client {
         table.free.insert(slot);
     }
 
-    /// See [`super::Os::room_for_starts`].
+    /// See [`super::Os::start_capacity`].
     pub fn room_for_starts(&self) -> usize {
         UNDER_WAY.saturating_sub(self.lock().starts_under_way())
     }
@@ -122,7 +122,7 @@ impl Client {
         }
     }
 
-    /// What has to go before this start: leftovers of the generation before.
+    /// Returns the leftover processes of the previous generation, which must be killed before this start.
     fn left_of_former(&self, launch: &Launch) -> Option<Left> {
         let table = self.lock();
         let former = table.children.get(&launch.program.path)?;
@@ -132,7 +132,7 @@ impl Client {
         Some(self.left(&launch.program.path, former)).filter(|left| !left.is_nothing())
     }
 
-    /// Everything that can fail here; takes the sink if nothing does.
+    /// Sets up a start and sends it to the keeper. Takes the sink out of `launch` only on success.
     fn spawn(&self, launch: &mut Launch, file: PathBuf) -> Result<(), SpawnError> {
         let step = |step: &str, source: io::Error| SpawnError::Step { step: step.to_owned(), source };
         let Launch { program, generation, role, additions, output, descriptors, kill, sink } = launch;
@@ -143,13 +143,15 @@ impl Client {
         let slot = slot.ok_or_else(|| step("start", io::Error::other("too many processes")))?;
         self.settle(table, slot);
         if role == Role::Main {
-            // Somebody starts a service while all is to end: nothing may be removed beside that.
+            // A service is being started during a shutdown, so cgroups must no longer be removed in the
+            // background.
             table.remover.take().into_iter().for_each(Remover::finish);
         }
         if program.resources.memory_max.is_some()
             && let Some(former) = table.children.get(&program.path).filter(|former| former.killed)
         {
-            // If that was for want of memory, what it has left in shared memory must not count against the next one.
+            // The previous process may have been OOM-killed. Use a new cgroup, so that the shared memory that
+            // it left behind is not charged to the next one.
             former.group.iter().filter(|group| !group.was_killed()).for_each(Group::may_have_been_killed);
         }
         let opened = self.enter_generation(table, &program.path, generation, role, *kill);
@@ -171,7 +173,7 @@ impl Client {
                 step(
                     "stage",
                     io::Error::other(
-                        "not available in a dynamically loaded library: link it into the program",
+                        "sandboxing, cgroup v1 limits and a separate stderr are not available when woodward is a shared library: link it into the program",
                     ),
                 )
             })?;
@@ -186,7 +188,7 @@ impl Client {
         }
         let targets: Vec<u32> = descriptors.iter().map(|&(number, _)| number as u32).collect();
         let targets = Targets::new(&targets)
-            .ok_or_else(|| step("descriptors", io::Error::other("too many, or a number below 3")))?;
+            .ok_or_else(|| step("descriptors", io::Error::other("the service has too many, or one has a number below 3")))?;
 
         let mut text = Vec::new();
         for (name, value) in additions.iter() {
@@ -206,7 +208,8 @@ impl Client {
         let (name, with_output) = (name.as_bytes(), output.is_some());
         let in_file = table.starts_under_way() >= UNDER_WAY || image.len() > wire::IMAGE;
         let mut travelling = Vec::new();
-        // Acknowledgement, definition and start wake the keeper once.
+        // Send the acknowledgement, the definition and the start in one message, so that the keeper wakes up
+        // only once.
         if !table.message.has_room_for(text.len() + if in_file { 0 } else { image.len() }) {
             self.send_waiting(table);
         }
@@ -244,8 +247,9 @@ impl Client {
         Ok(())
     }
 
-    /// The process of this slot was killed in a group that others had before it, and has never run: somebody else has used its
-    /// `cgroup.kill`. It is started in a new one below that. False: it is not to be tried again.
+    /// Retries a start whose process was killed on entering a reused cgroup, because another program had used
+    /// its `cgroup.kill`. The retry goes into a new child cgroup. Returns false if the start must not be
+    /// retried.
     pub fn start_again(&self, slot: u32, generation: u64) -> bool {
         let mut table = self.lock();
         let place = table.slots.get_mut(slot as usize);
@@ -255,7 +259,7 @@ impl Client {
         let again = place.defined.as_mut().and_then(|defined| defined.again.take());
         let Some(again) = again else { return false };
         let child = table.children.get(&again.program.path).filter(|child| child.generation == generation);
-        // Where woodward itself has killed, it has meant that.
+        // If woodward itself killed the cgroup, the kill was intended.
         let Some(group) = child.and_then(|child| child.group.as_ref()).filter(|group| !group.was_killed())
         else {
             return false;
@@ -264,15 +268,17 @@ impl Client {
         let place = &mut table.slots[slot as usize];
         let Some(sink) = place.sink.take() else { return false };
         (place.stage, place.owed, place.staging) = (Stage::Idle, true, Staging::None);
-        // The keeper takes a generation once for as long as it knows the name.
+        // The keeper accepts each generation only once per slot, so free the slot first.
         self.release(&mut table, slot);
         drop(table);
         self.launch(Launch { sink, ..again });
         true
     }
 
-    /// This generation is now the path's. The group of the one before, if it begins there; else it has a new one, and the other is to
-    /// be removed some time.
+    /// Makes this the current generation of `path`.
+    ///
+    /// If the previous generation's cgroup can be reused, returns its open directory. Otherwise the
+    /// generation gets a new cgroup, and the old one is queued for removal.
     fn enter_generation(
         &self,
         table: &mut Table,
@@ -284,7 +290,7 @@ impl Client {
         let child = table.children.entry(path.clone()).or_insert_with(|| Box::new(Child::new(0, kill)));
         let mut opened = None;
         if child.generation != generation {
-            // Who is left alone may not be taken for a process of the next generation.
+            // Spared processes must not be mistaken for processes of the next generation.
             let all_end = child.kill != KillMode::Process && kill != KillMode::Process;
             let is_empty = |group: &Group| child.empty || group.is_empty();
             let may_stay = |group: &&Group| all_end && !self.lease.binds(path) && is_empty(group);
@@ -316,18 +322,18 @@ impl Client {
         opened
     }
 
-    /// Everybody in the group of a generation.
+    /// Returns the PIDs in the cgroup of a generation.
     pub fn processes_of(&self, path: &str, generation: u64) -> Vec<i32> {
         let table = self.lock();
         let child = table.children.get(path).filter(|child| child.generation == generation);
         child.and_then(|child| child.group.as_ref()).map(Group::all_processes).unwrap_or_default()
     }
 
-    /// What is known of a child that has limits: where they are, and how many of its processes were killed for want of memory in
-    /// groups that it does not have any more.
+    /// Returns the cgroup directory that holds a service's limits, and the number of OOM kills in its earlier
+    /// cgroups.
     pub fn limited(&self, path: &str) -> (Option<PathBuf>, u64) {
         let mut table = self.lock();
-        // Not of one that has been forgotten since: its process may be somebody else's by now.
+        // Skip a service that has been forgotten and has no slot, because its PID may have been reused.
         let slot = table.find(path, Role::Main).filter(|_| !table.children.contains_key(path));
         if let Some(slot) = slot {
             let generation = table.slots[slot as usize].generation;
@@ -338,19 +344,21 @@ impl Client {
         })
     }
 
-    /// Limits the PATH. The files into which each process of it has to be put.
+    /// Applies resource limits to a service. Returns the `cgroup.procs` files of the v1 cgroups that its
+    /// processes must be moved into.
     pub fn limit(&self, path: &str, resources: &Resources) -> Result<Vec<PathBuf>, SpawnError> {
         let (home, _) = self.limited(path);
         self.limits.set(self.cgroups.as_ref().zip(home.as_deref()), path, resources)
     }
 
-    /// Control group of a generation that runs.
+    /// Returns the cgroup of a generation, if that generation is current.
     pub fn group(&self, path: &str, generation: u64) -> Option<Group> {
         let table = self.lock();
         table.children.get(path).filter(|child| child.generation == generation)?.group.clone()
     }
 
-    /// Whether those whom [`Client::limited`] counts are of this generation alone.
+    /// Returns whether the cgroup that holds the limits was created for this generation, so that its counters
+    /// cover no other.
     pub fn is_first_in_its_limits(&self, path: &str, generation: u64) -> bool {
         let group = self.group(path, generation);
         group.is_some_and(|group| group.home() == group.directory() && group.number() == Some(generation))
@@ -401,7 +409,7 @@ impl Client {
         let everything = child.kill != KillMode::Process;
         let group = child.group.clone().filter(|_| everything);
         if everything && group.is_none() {
-            // The keeper reaches its process group only while the main process lives.
+            // The keeper can signal the process group only while the main process is alive.
             tokio::spawn(self.left(path, child).emptied(true));
         }
         if let Some(slot) = table.find(path, Role::Main) {
@@ -410,7 +418,7 @@ impl Client {
             self.order(&mut table, &order, Vec::new());
             self.note_end(&mut table, slot, generation);
             if table.slots[slot as usize].sink.is_none() {
-                // Nobody will hear of it.
+                // No sink will record this exit, so acknowledge it now.
                 self.settle(&mut table, slot);
             }
         }
@@ -419,7 +427,7 @@ impl Client {
         }
     }
 
-    /// A generation of an earlier daemon becomes the path's.
+    /// Starts tracking a generation that an earlier daemon started, unless `path` is already tracked.
     fn know(&self, table: &mut Table, path: &str, generation: u64) {
         if !table.children.contains_key(path)
             && let Some(found) = self.found_as(path, generation)
@@ -430,12 +438,13 @@ impl Client {
             self.enter_generation(table, &found.path, generation, Role::Main, kill);
             if let Some(child) = table.children.get_mut(path) {
                 child.group = group;
-                // Of what was done to it, only the earlier daemon knew.
+                // Only the earlier daemon knew whether the cgroup was killed, so assume that it was.
                 child.group.iter().for_each(Group::may_have_been_killed);
-                // One that was made for it has nothing of anybody before.
+                // A cgroup that was created for this generation contains no earlier CPU time.
                 let is_its_own = child.group.as_ref().and_then(Group::number) == Some(generation);
                 child.used_before = is_its_own.then_some(0);
-                // The session stays that of its first main process, whoever is the main process now.
+                // The session keeps the ID of the first main process, even after the main process has
+                // changed.
                 child.leader = Some(process_tree::session(found.pid))
                     .filter(|&session| session > 0)
                     .unwrap_or(found.pid);
@@ -443,7 +452,7 @@ impl Client {
         }
     }
 
-    /// Takes note of the end of a process that was found ended: it is the sink's now.
+    /// Marks the exit of a found process as delivered, so that only its acknowledgement is still due.
     pub fn note_end(&self, table: &mut Table, slot: u32, generation: u64) {
         let place = &mut table.slots[slot as usize];
         if place.stage == Stage::Ended && place.generation == generation {
@@ -483,7 +492,7 @@ impl Client {
         }
     }
 
-    /// The keeper need not keep this end any longer.
+    /// Acknowledges a slot's exit if that is still due, so that the keeper can forget it.
     pub fn settle(&self, table: &mut Table, slot: u32) {
         let place = &mut table.slots[slot as usize];
         if std::mem::take(&mut place.owed) {
@@ -501,7 +510,7 @@ impl Client {
             Some(child) if child.kill == KillMode::Process => {
                 let main = table.find(path, Role::Main).map(|slot| table.slots[slot as usize].stage);
                 if !matches!(main, Some(Stage::Asked | Stage::Running)) {
-                    // What its hooks have left behind.
+                    // Spare the processes that the hooks left behind.
                     self.leave_alone(path, child);
                 }
                 None
@@ -522,7 +531,8 @@ impl Client {
         }
     }
 
-    /// The main process has ended, and nobody else is to be killed: not by the next daemon either.
+    /// Marks the remaining processes as spared after the main process has exited, so that the next daemon
+    /// does not kill them either.
     pub fn leave_alone(&self, path: &str, child: &Child) {
         if let Some(group) = child.group.as_ref().filter(|group| !group.is_empty()) {
             group.leave_alone(self.lease.binds(path));
@@ -546,7 +556,7 @@ impl Client {
         self.know(&mut table, path, generation);
         let found = self.found_as(path, generation);
         let (Some(slot), Some(found)) = (table.find(path, Role::Main), found) else { return None };
-        // Who was left alone stays so, whatever the tree says by now.
+        // Spared processes stay spared, even if the tree file has changed since.
         if let Some(child) = table.children.get_mut(path).filter(|child| child.kill != KillMode::Process) {
             child.kill = kill;
         }
@@ -585,7 +595,8 @@ impl Client {
         }
     }
 
-    /// See [`super::Os::forget`]. `generation`: only if it is still the child's.
+    /// See [`super::Os::forget`]. If `generation` is given, the service is forgotten only if that generation
+    /// is still current.
     pub fn forget(&self, path: &str, generation: Option<u64>) {
         let mut table = self.lock();
         let now = table.children.get(path).map(|child| child.generation);
@@ -606,14 +617,14 @@ impl Client {
     pub fn exit(&self, code: u8) {
         let remover = self.lock().remover.take();
         remover.into_iter().for_each(Remover::finish);
-        // Those that are known, so that nobody has to look what lies in a thousand directories.
+        // Remove the known cgroups first, so that the scan below has fewer directories to read.
         for group in self.lock().children.values().filter_map(|child| child.group.as_ref()) {
             group.remove_all();
         }
         for group in self.cgroups.iter().flat_map(Cgroups::all).collect::<Vec<_>>().iter().rev() {
             group.remove();
         }
-        // Without a keeper the services go on, and with them what they listen at.
+        // If the keeper has died, the services keep running and still need their sockets and limits.
         let keeper = self.lock().signals.is_some();
         if keeper {
             self.limits.clear();
@@ -629,7 +640,7 @@ impl Client {
         self.say_the_rest();
     }
 
-    /// The caller is about to end: now or never.
+    /// Sends the queued requests before the daemon exits, blocking for up to about a second.
     fn say_the_rest(&self) {
         for _ in 0..100 {
             if self.flush() {

@@ -1,22 +1,29 @@
-//! First hop of the output of a child: FIFO → bounded segment file, by splice, before anybody reads it.
+//! The first stage of a service's output: it is spliced from a FIFO into a bounded *segment* file before
+//! anything reads it.
 //!
-//! The child holds the FIFO open for reading and writing, so it never gets a SIGPIPE, and a new daemon or
-//! keeper opens it again by name, or, if somebody has removed that, where the child has it open. What is
-//! spliced needs no memory of ours: a daemon that dies loses nothing of it, and the keeper splices into the
-//! same segment while the daemon is away. Nobody keeps an offset: the end of the segment file is always the
-//! place to write to, and the place of the first byte not yet consumed stands in its header, so a reader that
-//! dies repeats at most its last piece and loses nothing.
+//! The service holds the FIFO open for reading and writing, so it never gets SIGPIPE. A new daemon reopens
+//! the FIFO by name or, if the name was deleted, through the service's descriptor.
+//!
+//! Spliced output never passes through the daemon's memory, so a daemon crash loses none of it. The keeper
+//! splices into the same segment while the daemon is down. No process has to remember an offset: output is
+//! always appended, and the header records the first unconsumed byte. After a crash, the reader repeats at
+//! most its last chunk.
 //!
 //! ```text
-//! segment file:  magic u64 | consumed u64 | thrown away by the keeper u64 | writer 2 x u64 |
-//!                mark: consumed u64, number of the line there u64 | start of the writer's output u64 | bytes ...
+//! segment file:  magic u64 | consumed u64 | discarded by the keeper u64 | writer 2 x u64 |
+//!                checkpoint: consumed u64, line number u64 | start of the writer's output u64 | bytes ...
 //! ```
 //!
-//! The mark says the place again, together with the number of the line that begins there: both are written at once, so
-//! lines are numbered through the deaths of daemons, and a line that is read twice has its number twice.
+//! The checkpoint repeats the consumed offset together with the number of the line that starts there. Both
+//! are written at once. So line numbers continue across daemon crashes, and a line that is read twice has the
+//! same number both times.
 //!
-//! What is consumed is punched out of the file, and when all is, the file is cut back, but for the last [`TAIL`] bytes:
-//! the next daemon has them to show. With [`SEGMENT`] bytes not consumed it is full.
+//! Consumed bytes are freed by punching holes. When everything is consumed, the file is truncated to the last
+//! [`TAIL`] bytes, which the next daemon can show. A segment is full when it holds [`SEGMENT`] unconsumed
+//! bytes.
+//!
+//! An *offset* is relative to the start of the file. A *position* counts bytes since the pipe was opened, and
+//! is not affected by truncation.
 
 use std::fs::{self, File, Metadata, OpenOptions, Permissions};
 use std::io;
@@ -35,34 +42,36 @@ use woodward_keeper::drain;
 use super::Os;
 use super::client::Client;
 
-/// The output of one child, all its generations. Not cloned: one reader.
+/// The output of one service, across all its generations. It has a single reader, so it cannot be cloned.
 #[derive(Debug)]
 pub struct LogPipe {
     fifo: OwnedFd,
     writer: Arc<OwnedFd>,
     segment: File,
-    /// Place of the first byte not yet read.
+    /// The offset of the first unread byte.
     next: u64,
-    /// Place of the first byte not yet consumed.
+    /// The offset of the first unconsumed byte.
     consumed: u64,
-    /// Everything from [`DATA`] to here has been punched out.
+    /// Everything from [`DATA`] up to this offset has been punched out.
     punched: u64,
-    /// The file system cannot punch holes.
+    /// Whether the file system has failed to punch a hole.
     solid: bool,
-    /// What has to be added to a place to get the number of the byte since this was opened.
+    /// The value to add to an offset to get a position.
     base: u64,
-    /// Number of the first line not yet consumed.
+    /// The number of the first unconsumed line.
     line: u64,
-    /// The place at which the output of the last writer starts. Anything up to [`DATA`] means that all bytes are its output.
+    /// The offset at which the last writer's output starts. A value up to [`DATA`] means that all bytes are
+    /// its output.
     writer_start: u64,
     shared: Option<Shared>,
 }
 
-/// The keeper has both descriptors too.
+/// A pipe's registration with the keeper, which then also holds both descriptors. Dropping it unregisters the
+/// pipe.
 #[derive(Debug)]
 struct Shared {
     client: Arc<Client>,
-    /// What both call this pipe.
+    /// The index by which the daemon and the keeper refer to this pipe.
     slot: u32,
 }
 
@@ -80,48 +89,49 @@ impl Drop for Shared {
     }
 }
 
-/// Bytes a segment may hold.
+/// The maximum number of unconsumed bytes in a segment.
 pub const SEGMENT: u64 = drain::SEGMENT;
 
-/// Bytes moved or read at once.
+/// The maximum number of bytes that are moved or read at once.
 pub const PIECE: usize = 256 << 10;
 
-/// Place of the first byte of the child.
+/// The offset of the first byte of output, after the header.
 const DATA: u64 = drain::DATA;
-/// `woodlog` and the version of the layout.
+/// The first bytes of a segment: `woodlog` and the format version.
 const MAGIC: [u8; 8] = *b"woodlog1";
-/// Place of what [`LogPipe::set_writer`] remembers.
+/// The offset of the header field that [`LogPipe::set_writer`] writes.
 const WRITER: u64 = 24;
-/// Wanted capacity of a FIFO; small ones are accepted.
+/// The requested capacity of a FIFO. A smaller one is accepted.
 const CAPACITY: i32 = 256 << 10;
-/// Place of the mark.
+/// The offset of the checkpoint in the header.
 const MARK: u64 = 40;
-/// Place of the start of the last writer's output. It is 0 in the segments of earlier releases.
+/// The offset of the header field for the start of the last writer's output. The field is 0 in segments of
+/// earlier releases.
 const WRITER_START: u64 = 56;
-/// Bytes kept of what is consumed.
+/// The number of consumed bytes that are kept.
 const TAIL: u64 = 4 << 10;
-/// Holes are made of whole pages.
+/// The page size. Holes are punched in whole pages.
 const PAGE: u64 = 4096;
-/// So much is punched out at once.
+/// The minimum size of a hole that is worth punching.
 const HOLE: u64 = 1 << 20;
 
-/// What was thrown away.
+/// The amount of output that was discarded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Thrown {
-    /// Bytes.
+    /// The number of discarded bytes.
     pub bytes: u64,
-    /// Newlines in them.
+    /// The number of newlines among them.
     pub lines: u64,
 }
 
 impl LogPipe {
-    /// Opens (or makes) `dir/log/PATH.fifo` and `dir/log/PATH.segment`, and shares both with the keeper, if
-    /// there is one. Unread bytes of an earlier daemon are still there.
+    /// Opens or creates `dir/log/PATH.fifo` and `dir/log/PATH.segment`, and registers both with the keeper if
+    /// `os` is given. Output that an earlier daemon did not consume is still there.
     pub fn open(dir: &Path, path: &str, os: Option<&Os>) -> io::Result<LogPipe> {
         let (fifo, segment) = files(dir, path);
         fs::create_dir_all(fifo.parent().unwrap_or(dir))?;
-        // Nobody else gets at a FIFO by its name, so that it can be open to every user: a service that opens
-        // /dev/stdout opens it anew, as whoever it is by then.
+        // The directory is private, so the FIFO itself can be open to all users. That is needed because a
+        // service that opens /dev/stdout reopens the FIFO, possibly as another user.
         fs::set_permissions(dir.join("log"), Permissions::from_mode(0o700))?;
         let removed = os.filter(|_| !fifo.exists()).and_then(|os| removed(os, &fifo, path));
         let fifo = match &removed {
@@ -138,7 +148,7 @@ impl LogPipe {
         reader.set_permissions(Permissions::from_mode(0o666))?;
         let reader = OwnedFd::from(reader);
         let writer = Arc::new(OwnedFd::from(open(true, OFlag::empty())?));
-        // Refused when an unprivileged user has many pipes: then it stays as it is.
+        // This fails if an unprivileged user has many pipes. The default capacity is then kept.
         let _ = fcntl(&reader, FcntlArg::F_SETPIPE_SZ(CAPACITY));
         let mut options = OpenOptions::new();
         let segment =
@@ -164,30 +174,30 @@ impl LogPipe {
         if let Some((_, generation)) = removed
             && pipe.last_writer() == [0, 0]
         {
-            // Its lines are there all the same, as nobody's.
+            // If this fails, the lines are still read, but without a generation.
             let _ = pipe.set_writer([generation, 0]);
         }
         Ok(pipe)
     }
 
-    /// Whether there is anything to read of a child.
+    /// Returns whether a service's segment contains any output.
     pub fn has_lines(dir: &Path, path: &str) -> bool {
         fs::metadata(files(dir, path).1).is_ok_and(|segment| segment.len() > DATA)
     }
 
-    /// Removes both files of a child that is no more.
+    /// Removes the FIFO and the segment of a service that no longer exists.
     pub fn remove(dir: &Path, path: &str) {
         let (fifo, segment) = files(dir, path);
-        // A file that stays is a little room in a directory that dies with the boot.
+        // Errors are ignored. A leftover file is small, and the directory does not survive a reboot.
         let _ = (fs::remove_file(fifo), fs::remove_file(segment));
     }
 
-    /// What the child gets as standard output and error.
+    /// Returns the descriptor to use as the service's stdout and stderr.
     pub fn writer(&self) -> Arc<OwnedFd> {
         self.writer.clone()
     }
 
-    /// Remembers who writes from now on, in two numbers of the caller's, for the daemon that follows.
+    /// Records the current writer for the next daemon, as two numbers that the caller chooses.
     pub fn set_writer(&self, who: [u64; 2]) -> io::Result<()> {
         let bytes = [who[0].to_le_bytes(), who[1].to_le_bytes()].concat();
         self.segment.write_all_at(&bytes, WRITER)
@@ -213,19 +223,20 @@ impl LogPipe {
         (self.writer_start > DATA).then(|| self.base.wrapping_add(self.writer_start).cast_signed())
     }
 
-    /// Who wrote last, perhaps for an earlier daemon; zeros: nobody was remembered.
+    /// Returns the values last given to [`LogPipe::set_writer`], possibly by an earlier daemon, or zeros if
+    /// there are none.
     pub fn last_writer(&self) -> [u64; 2] {
         let word = |n: u64| u64::from_le(drain::read_word(self.segment.as_raw_fd(), WRITER + 8 * n));
         [word(0), word(1)]
     }
 
-    /// The number of the first line not yet consumed; 1: nobody has consumed any.
+    /// Returns the number of the first unconsumed line. It is 1 if nothing has been consumed.
     pub fn first_line(&self) -> u64 {
         self.line
     }
 
-    /// The last whole lines that an earlier daemon has consumed, some kilobytes at most, and when they were written:
-    /// milliseconds since 1970, UTC.
+    /// Returns the last complete lines that were consumed, at most a few kilobytes. Also returns when the
+    /// segment was last written, in milliseconds since the Unix epoch.
     pub fn tail(&self) -> io::Result<(Vec<u8>, u64)> {
         let from = self.consumed.saturating_sub(TAIL).max(DATA);
         let mut bytes = vec![0; (self.consumed - from) as usize];
@@ -249,31 +260,31 @@ impl LogPipe {
         Ok(bytes)
     }
 
-    /// Readable when [`LogPipe::pump`] is worth calling.
+    /// Returns a descriptor that is readable when [`LogPipe::pump`] has something to move.
     pub fn reader(&self) -> BorrowedFd<'_> {
         self.fifo.as_fd()
     }
 
-    /// May this daemon pump? Not while the keeper does it, because the daemon was silent for a second, or has
-    /// just begun.
+    /// Returns whether this daemon may pump. The keeper does it instead while the daemon is starting, or
+    /// after the daemon was silent for a second.
     pub fn is_ours(&self) -> bool {
         self.shared.as_ref().is_none_or(|shared| shared.client.reads_logs())
     }
 
-    /// Bytes the keeper has thrown away because the segment was full and the daemon away; each is told once,
-    /// when it is this daemon's turn again.
+    /// Returns and resets the number of bytes that the keeper discarded because the segment was full. Returns
+    /// 0 while the keeper is still reading the pipe.
     pub fn take_missed(&mut self) -> u64 {
         let missed = drain::read_word(self.segment.as_raw_fd(), drain::DISCARDED);
         if missed == 0 || !self.is_ours() {
             return 0;
         }
-        // What cannot be reset is told again.
+        // If the reset fails, the count is reported again.
         let _ = self.segment.write_all_at(&0u64.to_le_bytes(), drain::DISCARDED);
         missed
     }
 
-    /// Moves up to [`PIECE`] bytes from the FIFO into the segment. Bytes moved; 0 when the FIFO is empty,
-    /// there is no room, or it is the keeper's turn. Never blocks on the child.
+    /// Moves up to [`PIECE`] bytes from the FIFO into the segment without blocking, and returns how many.
+    /// Returns 0 if the FIFO is empty, the segment is full, or the keeper is reading the pipe.
     pub fn pump(&self) -> io::Result<usize> {
         if !self.is_ours() {
             return Ok(0);
@@ -299,45 +310,45 @@ impl LogPipe {
         }
     }
 
-    /// Whether there is no room to pump into until something is consumed.
+    /// Returns whether the segment is full, so that nothing can be pumped until some output is consumed.
     pub fn is_full(&self) -> io::Result<bool> {
         let floor = if self.solid { DATA } else { self.consumed };
         Ok(self.end()? - floor >= SEGMENT)
     }
 
-    /// Bytes in the segment that [`LogPipe::read`] has not returned yet.
+    /// Returns the number of bytes in the segment that [`LogPipe::read`] has not returned yet.
     pub fn unread(&self) -> io::Result<u64> {
         Ok(self.end()?.saturating_sub(self.next))
     }
 
-    /// How many bytes [`LogPipe::read`] has returned since this was opened.
+    /// Returns the number of bytes that [`LogPipe::read`] has returned since the pipe was opened.
     pub fn position(&self) -> u64 {
         self.base.wrapping_add(self.next)
     }
 
-    /// Appends up to [`PIECE`] unread bytes of the segment to `buffer`, continuing after those of the last
-    /// call. 0: nothing there.
+    /// Appends up to [`PIECE`] unread bytes from the segment to `buffer`, and returns how many.
     pub fn read(&mut self, buffer: &mut Vec<u8>) -> io::Result<usize> {
         let wanted = usize::try_from(self.unread()?).unwrap_or(PIECE).min(PIECE);
         buffer.reserve(wanted);
         let room = buffer.spare_capacity_mut();
-        // SAFETY: writes at most `wanted` bytes into memory that is reserved; zeros would be written for nothing.
+        // The buffer is not zeroed first, to save time. SAFETY: the call writes at most `wanted` bytes, which
+        // are reserved.
         let n = unsafe {
             let (fd, into) = (self.segment.as_raw_fd(), room.as_mut_ptr().cast());
             libc::pread(fd, into, wanted, self.next as libc::off_t)
         };
         let n = usize::try_from(n).map_err(|_| io::Error::last_os_error())?;
-        // SAFETY: so many were written.
+        // SAFETY: `pread` has initialized `n` more bytes.
         unsafe { buffer.set_len(buffer.len() + n) };
         self.next += n as u64;
         Ok(n)
     }
 
-    /// All bytes before `position` have been dealt with: they are not read again by anybody, and their room
-    /// is free. `line`: the number of the line that begins there.
+    /// Marks all bytes before `position` as consumed, so that they are not read again and their space can be
+    /// freed. `line` is the number of the line that starts at `position`.
     pub fn consumed(&mut self, position: u64, line: u64) -> io::Result<()> {
         let place = position.wrapping_sub(self.base);
-        // A position from before the file was last cut back is an old one.
+        // Ignore a position that is already consumed or is from before the last truncation.
         if position < self.position().saturating_sub(self.next - DATA) || place <= self.consumed {
             return Ok(());
         }
@@ -350,7 +361,7 @@ impl LogPipe {
             self.segment.write_all_at(&tail, DATA)?;
             self.base = self.base.wrapping_add(self.next - DATA - TAIL);
             (self.next, self.consumed, self.punched) = (DATA + TAIL, DATA + TAIL, DATA);
-            // First the header: a reader that dies in between repeats, it does not lose.
+            // Write the header first, so that a crash in between repeats output instead of losing it.
             self.write_header()?;
             self.store_writer_start(self.writer_start.saturating_sub(end - DATA - TAIL))?;
             return self.segment.set_len(DATA + TAIL);
@@ -359,14 +370,15 @@ impl LogPipe {
         self.punch()
     }
 
-    /// First the mark: a reader that dies in between is believed by it.
+    /// Writes the consumed offset to the header. The checkpoint is written first, because the next reader
+    /// trusts it after a crash in between.
     fn write_header(&self) -> io::Result<()> {
         let [place, line] = [self.consumed, self.line].map(u64::to_le_bytes);
         self.segment.write_all_at(&[place, line].concat(), MARK)?;
         self.segment.write_all_at(&[MAGIC, place].concat(), 0)
     }
 
-    /// Gives the room of what is consumed back to the file system.
+    /// Frees the disk space of consumed output by punching a hole.
     fn punch(&mut self) -> io::Result<()> {
         let from = self.punched.next_multiple_of(PAGE);
         let to = self.consumed.saturating_sub(TAIL) / PAGE * PAGE;
@@ -381,12 +393,12 @@ impl LogPipe {
         Ok(())
     }
 
-    /// Throws away what is in the FIFO, for when there is no room at all: a child is never blocked.
+    /// Discards output from the FIFO, so that the service does not block when the segment is full.
     pub fn discard(&mut self) -> io::Result<Thrown> {
         self.discard_seen(|_| ())
     }
 
-    /// The same; `see` has a last look at it.
+    /// Like [`LogPipe::discard`], but first passes the bytes to `inspect`.
     pub(crate) fn discard_seen(&mut self, see: impl FnOnce(&[u8])) -> io::Result<Thrown> {
         let mut waste = vec![0; PIECE];
         loop {
@@ -413,21 +425,23 @@ fn files(dir: &Path, path: &str) -> (PathBuf, PathBuf) {
     (log.join(format!("{path}.fifo")), log.join(format!("{path}.segment")))
 }
 
-/// The FIFO that a service writes to which an earlier daemon has started, if somebody has removed its name; and the generation. A
-/// removed file cannot have a name again, so each daemon finds it there.
+/// Finds the FIFO of a service that an earlier daemon started, after its name has been deleted. Also returns
+/// the service's generation.
+///
+/// A deleted file cannot be linked again, so every later daemon finds it through the service's descriptors.
 fn removed(os: &Os, fifo: &Path, path: &str) -> Option<(File, u64)> {
-    // No child has a `+` in its name: behind it stands which of two streams it is.
+    // Service names contain no `+`. A suffix after it selects one of two output streams.
     let child = path.split('+').next()?;
     let found = os.client.found_of(child)?;
     let name = fifo.parent()?.canonicalize().ok()?.join(fifo.file_name()?);
     let name = PathBuf::from(format!("{} (deleted)", name.display()));
-    // Opened first: the service may end at any moment.
+    // Open before checking, because the service may exit at any moment.
     let open = |n: u32| {
         let file = format!("/proc/{}/fd/{n}", found.pid);
         OpenOptions::new().read(true).custom_flags(OFlag::O_PATH.bits()).open(file).ok()
     };
     let is_it = |file: &File| {
-        // A service with a root of its own could call something else so.
+        // A service with its own root directory could have another file with the same path.
         let is_ours = |file: Metadata| file.file_type().is_fifo() && file.uid() == geteuid().as_raw();
         fs::read_link(by_descriptor(file)).is_ok_and(|link| link == name)
             && file.metadata().is_ok_and(is_ours)
@@ -436,12 +450,13 @@ fn removed(os: &Os, fifo: &Path, path: &str) -> Option<(File, u64)> {
     Some((file, found.generation))
 }
 
-/// A name for an open file, as long as it is open.
+/// Returns a path to an open file that is valid while the file stays open.
 fn by_descriptor(file: &File) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
-/// Where an earlier reader left off, and the number of the line there; a header that makes no sense is one of nobody.
+/// Returns the offset and the line number at which the previous reader stopped. With an invalid header,
+/// reading starts from the beginning.
 fn first_unconsumed(segment: &File) -> io::Result<(u64, u64)> {
     let end = segment.metadata()?.len();
     let word = |place| u64::from_le(drain::read_word(segment.as_raw_fd(), place));
@@ -516,7 +531,7 @@ mod tests {
             let line = format!("line {n}\n");
             write(&pipe, line.as_bytes());
             assert_eq!(read(&mut pipe), line.as_bytes());
-            // What was consumed in between is old news.
+            // This position has already been consumed.
             pipe.consumed(position, n).expect("nothing to do");
             position += line.len() as u64;
             pipe.consumed(position, n + 1).expect("consumed");

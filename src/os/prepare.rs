@@ -1,7 +1,8 @@
 //! The part of a start that touches the user's file systems: finding the program and creating `directories`.
 //!
-//! A start whose paths are not in the kernel's caches waits here, outside the keeper, until its file systems respond.
-//! It does not count as under way meanwhile, so any number of such starts leave room for other services.
+//! A start whose paths are not in the kernel's caches waits here, outside the keeper, until its file systems
+//! respond.
+//! A waiting start does not count as in flight, so any number of them leave capacity for other services.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,7 +20,8 @@ pub(super) struct Waiting {
     _task: Task,
 }
 
-/// The paths that the keeper's child would block on: its working directory, and a program that is named by path.
+/// Returns the paths that the keeper's child could block on: its working directory, and a program that is
+/// given by path.
 fn used_by_child(program: &Program) -> impl Iterator<Item = PathBuf> {
     let base = program.working_directory.as_deref().unwrap_or(Path::new(""));
     let named = program.command.first().filter(|name| name.contains('/'));
@@ -54,7 +56,8 @@ pub(super) async fn make_directories(program: &Arc<Program>) -> Result<(), Spawn
     hang::in_background("directories", &paths, make).await
 }
 
-/// Returns the file to execute. `None`: a file system would have to be asked.
+/// Prepares a start without blocking, and returns the file to execute. Returns `None` if that needs a file
+/// system call that could block.
 fn prepare_now(program: &Program) -> Result<Option<PathBuf>, SpawnError> {
     let Some(file) = program::search(program, hang::cached_stat)? else { return Ok(None) };
     let is_known = |path: PathBuf| !hang::cached_stat(&path).is_err_and(|error| hang::is_unanswered(&error));

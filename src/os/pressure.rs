@@ -1,7 +1,8 @@
-//! How pressed a generation is: what the kernel says of the time its processes wanted to run and could not.
+//! Measures the pressure on a generation, which is the time that its processes were stalled, and its memory
+//! use.
 //!
-//! Pressure stall information of the generation's control group if the kernel has it (Linux 4.20, any v2 hierarchy),
-//! else that of the machine, else the load. And how much memory it takes.
+//! The pressure comes from the first available source: the pressure stall information (PSI) of its cgroup
+//! (Linux 4.20, any v2 hierarchy), the PSI of the machine, or the load average.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,55 +11,56 @@ use std::time::Duration;
 use super::client::Client;
 use super::{Os, clock};
 
-/// Over so long the kernel takes its averages.
+/// The window of the kernel's `avg10` averages.
 const AVERAGED: Duration = Duration::from_secs(10);
 
-/// Where a reading comes from.
+/// The source of a PSI reading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
-    /// `cpu.pressure`, `io.pressure`, `memory.pressure` of the control group.
+    /// The cgroup's `cpu.pressure`, `io.pressure` and `memory.pressure`.
     Group,
-    /// `/proc/pressure/*`: of the whole machine.
+    /// The whole machine's `/proc/pressure/*`.
     Machine,
 }
 
-/// What is known of the pressure; shares are percent of the last ten seconds, as `avg10` has them.
+/// A pressure reading. Stall times are percentages of the last ten seconds (`avg10`).
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Pressure {
-    /// Stall information.
+    /// Pressure stall information.
     Stall {
-        /// Of whom.
+        /// Whether the values describe the cgroup or the machine.
         source: Source,
-        /// Some task waited for a processor.
+        /// The share of time in which some task waited for a CPU.
         cpu: f64,
-        /// Of a group: some task waited for a disk; of the machine: nobody worked because of it.
+        /// The share of time in which tasks waited for I/O: some task for a cgroup, or all tasks for the
+        /// machine.
         io: f64,
-        /// The same, for memory.
+        /// The share of time in which tasks waited for memory, counted like `io`.
         memory: f64,
     },
-    /// Runnable tasks per processor, over the last minute.
+    /// The one-minute load average per CPU.
     Load(f64),
-    /// The kernel says nothing.
+    /// No reading is available.
     Unknown,
 }
 
-/// Memory of a generation, in bytes.
+/// The memory use of a generation, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Memory {
-    /// `memory.current` of its control group.
+    /// The value of its cgroup's `memory.current`.
     Group(u64),
     /// The sum of the proportional set sizes of its processes.
     Main(u64),
 }
 
 impl Os {
-    /// The pressure on a generation now.
+    /// Returns the current pressure on a generation.
     pub fn pressure(&self, path: &str, generation: u64) -> Pressure {
         let group = self.client.group_with_averages(path, generation);
         group.and_then(|dir| of_group(&dir)).or_else(of_machine).unwrap_or_else(load)
     }
 
-    /// What a generation takes now, if that can be told; `pid` is its main process.
+    /// Returns the current memory use of a generation, if it can be determined. `pid` is its main process.
     pub fn memory(&self, path: &str, generation: u64, pid: i32) -> Option<Memory> {
         let current = self.client.group(path, generation).and_then(|group| {
             fs::read_to_string(group.home().join("memory.current")).ok()?.trim().parse().ok()
@@ -89,7 +91,7 @@ impl Os {
 }
 
 impl Client {
-    /// The group of a generation, if its averages are not still those of the generation before.
+    /// Returns the cgroup of a generation, unless its averages still include the previous generation.
     fn group_with_averages(&self, path: &str, generation: u64) -> Option<PathBuf> {
         let table = self.lock();
         let child = table.children.get(path).filter(|child| child.generation == generation)?;
@@ -98,7 +100,7 @@ impl Client {
     }
 }
 
-/// The pressure on the control group that this process itself is in.
+/// Returns the pressure on this process's own cgroup.
 pub fn around() -> Pressure {
     super::cgroup::own_directory().and_then(|dir| of_group(&dir)).or_else(of_machine).unwrap_or_else(load)
 }
@@ -128,13 +130,13 @@ fn load() -> Pressure {
     }
 }
 
-/// `avg10` of the line `some` or `full`, in percent.
+/// Returns the `avg10` percentage from the line `some` or `full`.
 fn average(text: &str, who: &str) -> Option<f64> {
     let line = text.lines().find(|line| line.split(' ').next() == Some(who))?;
     line.split(' ').find_map(|word| word.strip_prefix("avg10="))?.parse().ok()
 }
 
-/// What a process takes, shared pages by their share.
+/// Returns a process's proportional set size in bytes, or its resident set size as a fallback.
 fn proportional(pid: i32) -> Option<u64> {
     let kilobytes = |text: &str, name: &str| {
         let line = text.lines().find_map(|line| line.strip_prefix(name))?;
@@ -142,7 +144,7 @@ fn proportional(pid: i32) -> Option<u64> {
     };
     let rollup = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).ok();
     let rollup = rollup.and_then(|text| kilobytes(&text, "Pss:"));
-    // The name in it may be in any encoding.
+    // The process name in this file may not be valid UTF-8.
     let status = || fs::read(format!("/proc/{pid}/status")).ok();
     let rss = || kilobytes(&String::from_utf8_lossy(&status()?), "VmRSS:");
     rollup.or_else(rss).map(|kilobytes| kilobytes * 1024)

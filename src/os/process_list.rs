@@ -1,4 +1,4 @@
-//! Who is there: all processes of all generations by control group, and a signal to exactly one of them.
+//! Lists the processes of all generations by cgroup, and signals a single one of them.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,19 +9,20 @@ use serde::{Deserialize, Serialize};
 use super::cgroup::Cgroups;
 use super::client::Client;
 
-/// The processes of one generation of one child, zombies left out.
+/// The live processes of one generation of a service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Members {
-    /// Path of the child.
+    /// The path of the service.
     pub path: String,
-    /// Its generation.
+    /// The generation number.
     pub generation: u64,
-    /// Their process ids, in the order the kernel lists them.
+    /// The PIDs, in the order in which the kernel lists them.
     pub pids: Vec<i32>,
 }
 
 impl Cgroups {
-    /// Where each group with processes in it is, below the root: `acs/naming+17`, and who they are.
+    /// Returns each cgroup that contains processes, as its relative path (such as `acs/naming+17`) and its
+    /// PIDs.
     fn inhabited(&self) -> Vec<(String, Vec<i32>)> {
         let mut found = Vec::new();
         for group in self.all() {
@@ -36,7 +37,7 @@ impl Cgroups {
 }
 
 impl Client {
-    /// See [`super::Os::census`].
+    /// See [`super::Os::processes`].
     pub fn processes(&self) -> Option<Vec<Members>> {
         let inhabited = self.cgroups.as_ref()?.inhabited();
         let table = self.lock();
@@ -51,19 +52,20 @@ impl Client {
 
     /// See [`super::Os::signal_member`].
     pub fn signal_member(&self, path: &str, generation: u64, pid: i32, signal: i32) -> io::Result<()> {
-        // SAFETY: plain call; the result is a descriptor of our own or an error.
+        // SAFETY: the call takes no pointers.
         let fd = unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) };
         if fd < 0 {
             return Err(io::Error::last_os_error());
         }
-        // SAFETY: just opened, and nobody else knows of it.
+        // SAFETY: the descriptor is new and has no other owner.
         let process = unsafe { OwnedFd::from_raw_fd(fd as i32) };
-        // From here on the number cannot become another process unnoticed: what is looked at is what gets the signal.
+        // The pidfd is already open, so the signal cannot reach another process even if the PID is reused
+        // after this check.
         if !self.owner(pid).is_some_and(|(owner, of)| *owner == *path && of == generation) {
             return Err(io::Error::from_raw_os_error(libc::ESRCH));
         }
         let none = std::ptr::null::<libc::siginfo_t>();
-        // SAFETY: an open pidfd; no information is passed.
+        // SAFETY: the pidfd is open, and a null `siginfo_t` pointer is allowed.
         let sent =
             unsafe { libc::syscall(libc::SYS_pidfd_send_signal, process.as_raw_fd(), signal, none, 0) };
         if sent < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }

@@ -1,10 +1,12 @@
-//! Without control groups: who belongs to a generation, by what processes cannot easily shake off.
+//! Finds the processes of a generation without cgroups, and reads process information from `/proc`.
 //!
-//! Every service begins a session and a process group of its own. What leaves both and loses its parent comes
-//! to the keeper, the sub-reaper; there its environment tells whose it is ([`MARK`]), or else its session and its
-//! parents do: a program that sets its title overwrites its environment. Weaker than a control group: a process that
-//! leaves its session, overwrites its environment and loses its parent is not found, nor in library mode one that has
-//! lost its parent.
+//! Every service starts in its own session and process group. A process that leaves both and loses its parent
+//! is reparented to the keeper, which is a subreaper. It is then identified by its environment marker
+//! ([`MARK`]). A program that sets its process title overwrites its environment, so sessions and ancestors
+//! are used too.
+//!
+//! This is weaker than a cgroup. A process that leaves its session, overwrites its environment and loses its
+//! parent is not found. If the keeper is a thread, it inherits no orphans, so losing the parent is enough.
 
 use std::fs;
 use std::io::{self, Read};
@@ -13,23 +15,25 @@ use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-/// Variable that marks the processes of a generation: `path#generation`.
+/// The environment variable that marks the processes of a generation. Its value is `path#generation`.
 pub(super) use woodward_keeper::wire::MARK;
 
 /// The processes of one generation.
 #[derive(Clone, Debug)]
 pub(super) struct ProcessTree {
-    /// The keeper's process id.
+    /// The keeper's PID.
     pub keeper: i32,
-    /// Main process, leader of the session; 0: there was none.
+    /// The PID of the main process, which leads the session, or 0 if there was none.
     pub leader: i32,
     /// The value of [`MARK`].
     pub mark: String,
 }
 
 impl ProcessTree {
-    /// Those left when the main process has been reaped: of its process group, and the keeper's orphans
-    /// with this mark. Fails if nobody can be seen, as without a free descriptor.
+    /// Returns the processes that remain after the main process has been reaped: the keeper's orphans with
+    /// this marker or session, and their relatives. A negative value stands for the process group.
+    ///
+    /// Fails if the processes cannot be listed, for example without a free descriptor.
     pub fn left(&self) -> io::Result<Vec<i32>> {
         let own = std::process::id() as i32;
         let mut orphans = children_of(self.keeper)?;
@@ -39,7 +43,8 @@ impl ProcessTree {
             .copied()
             .filter(|&pid| session(pid) == self.leader || self.is_marked(pid))
             .collect();
-        // Whoever is in one session with them, and whom they have started, may have overwritten its environment.
+        // Include other members of their sessions and their descendants, which may have overwritten their
+        // environment.
         let sessions: Vec<i32> = left.iter().map(|&pid| session(pid)).collect();
         let ours = [session(0), session(self.keeper), 0];
         let related = |pid: &i32| {
@@ -60,7 +65,7 @@ impl ProcessTree {
         Ok(left)
     }
 
-    /// The same, each by its own number.
+    /// Like [`ProcessTree::remaining`], but with the process group expanded into PIDs.
     pub fn members(&self) -> Vec<i32> {
         let mut members = self.left().unwrap_or_default();
         if members.iter().any(|pid| *pid < 0) {
@@ -72,8 +77,8 @@ impl ProcessTree {
         members
     }
 
-    /// Returns when nothing is left; with `kill` it kills, again and again. Nothing tells when: it looks,
-    /// more and more seldom.
+    /// Waits until no process is left. With `kill`, it keeps killing them meanwhile. Nothing signals their
+    /// exit, so this polls at growing intervals.
     pub async fn emptied(&self, kill: bool) {
         let mut pause = Duration::from_millis(1);
         loop {
@@ -82,7 +87,7 @@ impl ProcessTree {
                 return;
             }
             for pid in left.into_iter().flatten().filter(|_| kill) {
-                // SAFETY: plain call; a negative one is a process group.
+                // SAFETY: the call takes no pointers. A negative PID is a process group.
                 unsafe { libc::kill(pid, libc::SIGKILL) };
             }
             tokio::time::sleep(pause).await;
@@ -95,28 +100,28 @@ impl ProcessTree {
     }
 }
 
-/// Every process with this mark.
+/// Returns all processes with this environment marker.
 pub(super) fn marked(mark: &str) -> Vec<i32> {
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     pids.filter(|&pid| is_marked(pid, mark)).collect()
 }
 
-/// Every process of a tree. `leaders`: its main processes, as far as they are known.
+/// Returns all processes of a tree. `leaders` are its known main processes.
 pub(super) fn of_tree(tree: &str, leaders: &[i32]) -> Vec<i32> {
     woodward_keeper::process_tree(leaders, &[format!("{MARK}={tree}/").into_bytes()])
 }
 
-/// Kills everything of a tree, again and again, and returns when nothing is left.
+/// Keeps killing the processes of a tree, and resolves when none is left.
 pub(super) async fn tree_cleared(tree: &str, leaders: &[i32]) {
     loop {
         let left = of_tree(tree, leaders);
-        // Without a free descriptor nobody is seen, and that proves nothing.
+        // Without a free descriptor the list is empty too, which proves nothing.
         if left.is_empty() && fs::read_dir("/proc").is_ok() {
             return;
         }
         for pid in left {
-            // SAFETY: plain call.
+            // SAFETY: the call takes no pointers.
             unsafe { libc::kill(pid, libc::SIGKILL) };
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -129,7 +134,8 @@ fn is_marked(pid: i32, mark: &str) -> bool {
     environment.split(|&b| b == 0).any(|variable| variable == mark.as_bytes())
 }
 
-/// These processes in a few words: `nginx, pid 4711, and 3 more`; none: they are ending just now.
+/// Describes processes briefly, as in `nginx, pid 4711, and 3 more`. Returns `None` if they are already
+/// exiting.
 pub(super) fn told(mut pids: Vec<i32>) -> Option<String> {
     pids.retain(|&pid| !is_zombie(pid));
     pids.sort_unstable();
@@ -143,15 +149,15 @@ pub(super) fn told(mut pids: Vec<i32>) -> Option<String> {
     Some(format!("{}, pid {first}{more}", name.trim_end()))
 }
 
-/// The session of a process; 0: there is no such process.
+/// Returns the session ID of a process, or 0 if the process does not exist.
 pub(super) fn session(pid: i32) -> i32 {
-    // SAFETY: plain call.
+    // SAFETY: the call takes no pointers.
     unsafe { libc::getsid(pid) }.max(0)
 }
 
-/// Somebody in this process group is more than a zombie.
+/// Returns whether this process group contains a process that is not a zombie.
 fn group_lives(group: i32) -> bool {
-    // SAFETY: asks only.
+    // SAFETY: the call takes no pointers, and signal 0 only checks for processes.
     if unsafe { libc::kill(-group, 0) } != 0 && io::Error::last_os_error().raw_os_error() == Some(libc::ESRCH)
     {
         return false;
@@ -163,19 +169,19 @@ fn group_lives(group: i32) -> bool {
     })
 }
 
-/// A descriptor of a process. Fails with ESRCH if there is none.
+/// Opens a pidfd. Fails with `ESRCH` if the process does not exist.
 pub(super) fn pidfd(pid: i32) -> io::Result<OwnedFd> {
-    // SAFETY: plain call; the result is a descriptor of our own or an error.
+    // SAFETY: the call takes no pointers.
     let fd = unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) };
     if fd < 0 {
         return Err(io::Error::last_os_error());
     }
     let fd = i32::try_from(fd).map_err(io::Error::other)?;
-    // SAFETY: just opened, and nobody else knows of it.
+    // SAFETY: the descriptor is new and has no other owner.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
-/// Whether a process has ended by then; returns as soon as it has.
+/// Waits up to `time` for a process to exit, and returns whether it has.
 pub fn ends_within(pid: i32, time: Duration) -> bool {
     let pidfd = match pidfd(pid) {
         Ok(pidfd) => pidfd,
@@ -185,12 +191,12 @@ pub fn ends_within(pid: i32, time: Duration) -> bool {
     poll(&mut [PollFd::new(pidfd.as_fd(), PollFlags::POLLIN)], time).is_ok_and(|ended| ended > 0)
 }
 
-/// Whether a process is stopped (SIGSTOP); one that a debugger looks at is not.
+/// Returns whether a process is stopped by a signal such as SIGSTOP. A stop by a debugger does not count.
 pub fn is_suspended(pid: i32) -> bool {
     stat(pid).starts_with('T')
 }
 
-/// The children of a process, of its first thread.
+/// Returns the children of a process's main thread.
 pub(super) fn children(pid: i32) -> Vec<i32> {
     children_of(pid).unwrap_or_default()
 }
@@ -200,12 +206,13 @@ fn children_of(pid: i32) -> io::Result<Vec<i32>> {
     Ok(children.split_ascii_whitespace().filter_map(|pid| pid.parse().ok()).collect())
 }
 
-/// A zombie, or nobody.
+/// Returns whether a process is a zombie or does not exist.
 pub(super) fn is_zombie(pid: i32) -> bool {
     of_process(&format!("/proc/{pid}/stat")).is_ok_and(|stat| has_ended(behind_name(&stat)))
 }
 
-/// By what stands behind the name. Where `main` has ended by pthread_exit(3) the others of its threads go on.
+/// Returns whether the `stat` fields after the name describe an exited process. If `main` has called
+/// pthread_exit(3), the process shows as a zombie while its other threads keep running.
 fn has_ended(stat: &str) -> bool {
     let mut fields = stat.split_ascii_whitespace();
     match fields.next() {
@@ -218,7 +225,7 @@ pub(super) fn parent(pid: i32) -> Option<i32> {
     stat(pid).split_ascii_whitespace().nth(1)?.parse().ok()
 }
 
-/// What `/proc/PID/stat` says behind the name: state, parent, process group.
+/// Returns the fields of `/proc/PID/stat` after the name: state, parent, process group and so on.
 pub(super) fn stat(pid: i32) -> String {
     behind_name(&of_process(&format!("/proc/{pid}/stat")).unwrap_or_default()).to_owned()
 }
@@ -227,10 +234,11 @@ fn behind_name(stat: &str) -> &str {
     stat.rsplit_once(") ").map_or("", |(_, rest)| rest)
 }
 
-/// The text of a file of a process; empty: there is no such process. The name of one is any bytes: in Latin-1, or cut in the
-/// middle of a letter.
+/// Reads a file under `/proc/PID`, and returns an empty string if the process does not exist. Invalid UTF-8
+/// is replaced, because a process name can be Latin-1 or cut off in the middle of a character.
 pub(super) fn of_process(file: &str) -> io::Result<String> {
-    // Such a file tells no size, and `fs::read` would find it out by six reads: each health check over TCP comes here.
+    // These files report no size, so `fs::read` would need six reads. That matters because every TCP health
+    // check comes here.
     let mut bytes = Vec::with_capacity(1024);
     let read = fs::File::open(file).and_then(|file| file.take(u64::MAX).read_to_end(&mut bytes));
     match read.map(|_| bytes) {
@@ -245,8 +253,8 @@ mod tests {
 
     #[test]
     fn a_process_is_known_whatever_its_name_is_written_in() {
-        // A thread has a place of its own in `/proc`, under its own name.
-        // SAFETY: a C string, and a plain call.
+        // A thread has its own entry in `/proc`, with its own name.
+        // SAFETY: the name is a valid C string.
         let thread = unsafe {
             libc::prctl(libc::PR_SET_NAME, c"Gr\xf6\xdfe".as_ptr());
             libc::syscall(libc::SYS_gettid) as i32

@@ -1,5 +1,5 @@
-//! From a [`Program`] to what the keeper executes: the file is searched, names of users and groups become
-//! numbers, directories are made. And back: from the step that failed to an error a person understands.
+//! Turns a [`Program`] into the image that the keeper executes: finds the file, resolves user and group
+//! names, and creates directories. Also turns a failed start step into a readable error.
 
 use std::fs;
 use std::io;
@@ -23,8 +23,8 @@ pub(super) fn search_path(program: &Program) -> &str {
     program.environment.iter().find(|(name, _)| name == "PATH").map_or(DEFAULT_PATH, |(_, value)| value)
 }
 
-/// Returns the file to execute, as its user finds it. A name with a slash is returned as written. `None`: `stat` got no
-/// answer from a file system.
+/// Returns the file to execute, searching with the permissions of the service's user. A name with a slash is
+/// returned as written. Returns `None` if `stat` got no answer from a file system.
 pub(super) fn search(program: &Program, stat: Stat) -> Result<Option<PathBuf>, SpawnError> {
     let name = program.command.first().map_or("", String::as_str);
     if name.contains('/') {
@@ -43,11 +43,11 @@ pub(super) fn search(program: &Program, stat: Stat) -> Result<Option<PathBuf>, S
     })
 }
 
-/// Variables by name and value, as bytes.
+/// Environment variables, as the bytes of each name and value.
 pub(super) type Variables<'a> = Vec<(&'a [u8], &'a [u8])>;
 
-/// Everything but the descriptors. Variables whose texts are the bytes that the program is given are beside the image: most of
-/// them, and there may be many.
+/// Builds the image of a program, which has everything but the descriptors. Variables that need no decoding
+/// are returned separately to avoid copying them. That is most of them, and there may be many.
 pub(super) fn image<'a>(program: &'a Program, file: &Path) -> Result<(Image, Variables<'a>), SpawnError> {
     let identity = &program.identity;
     let variable = |(name, value): &(String, String)| encoding::into_bytes([name, "=", value].concat());
@@ -76,8 +76,10 @@ pub(super) fn image<'a>(program: &'a Program, file: &Path) -> Result<(Image, Var
     Ok((image, plain.collect()))
 }
 
-/// What a login of the user would set, as systemd and docker have it: a number that nobody has is at home in `/`, and a
-/// shell that lets nobody in is none. What the tree says goes before it.
+/// Returns the variables that a login of the user would set, as systemd and Docker do. Variables in `given`
+/// take precedence.
+///
+/// A user without a passwd entry gets `HOME=/`. A shell such as `nologin` does not set `SHELL`.
 fn login(identity: &Identity, given: &[(String, String)]) -> Result<Vec<(String, String)>, SpawnError> {
     let Some(written) = &identity.user else { return Ok(Vec::new()) };
     let user = find_user(written)?;
@@ -98,7 +100,7 @@ fn login(identity: &Identity, given: &[(String, String)]) -> Result<Vec<(String,
     Ok(missing.filter_map(|(name, value)| Some((name.to_owned(), value?))).collect())
 }
 
-/// `None`: those of the keeper.
+/// Resolves the user and groups to run as. Returns `None` to keep those of the keeper.
 pub(super) fn ids(identity: &Identity) -> Result<Option<Ids>, SpawnError> {
     let Identity { user, group, supplementary_groups, .. } = identity;
     if user.is_none() && group.is_none() && supplementary_groups.is_empty() {
@@ -121,23 +123,24 @@ pub(super) fn ids(identity: &Identity) -> Result<Option<Ids>, SpawnError> {
         groups.push(find_group(name)?);
     }
     if own.0 != 0 && (uid, gid) == own && supplementary_groups.is_empty() {
-        // It is what it shall be, and may not ask for it.
+        // The process already has these IDs, and lacks the privilege to set them.
         return Ok(None);
     }
     Ok(Some(Ids { uid, gid, groups }))
 }
 
-/// The numbers of a user, by name or number, and of its group.
+/// Returns the user ID and the primary group ID of a user, given by name or number.
 pub fn user_numbers(text: &str) -> Result<(u32, u32), SpawnError> {
     find_user(text).map(|user| (user.uid, user.gid))
 }
 
-/// The number of a group, by name or number.
+/// Returns the ID of a group, given by name or number.
 pub fn group_number(text: &str) -> Result<u32, SpawnError> {
     find_group(text)
 }
 
-/// A number nobody has is a user without a name, whose group has the same number.
+/// Looks up a user by name or number. A number without a passwd entry yields a nameless user whose group ID
+/// is the same number.
 fn find_user(text: &str) -> Result<User, SpawnError> {
     let number: Option<u32> = text.parse().ok();
     let found = number.map_or_else(|| accounts::user(text), accounts::user_numbered);
@@ -160,11 +163,12 @@ fn find_group(text: &str) -> Result<u32, SpawnError> {
     }
 }
 
-/// Makes the directories that are missing, owned by the user.
+/// Creates the missing directories, owned by the user of `identity`.
 pub fn make_directories(directories: &[PathBuf], identity: &Identity) -> Result<(), SpawnError> {
     for directory in directories.iter().filter(|d| !d.is_dir()) {
         let step = |source| SpawnError::Step { step: format!("directory {}", directory.display()), source };
-        // Before it is made: one that is there is left as it is, so that it would stay root's when the user is known.
+        // Resolve the user first. Existing directories are never changed, so one that was created for an
+        // unknown user would stay owned by root.
         let ids = ids(identity)?;
         if let (Some(_), Some(above)) = (&ids, directory.parent()) {
             make_way(above).map_err(step)?;
@@ -177,8 +181,8 @@ pub fn make_directories(directories: &[PathBuf], identity: &Identity) -> Result<
     Ok(())
 }
 
-/// Makes a directory, and those above it, that everybody may enter: who has to get there is somebody else, whatever the mask of
-/// this process keeps from others. One that is there is left as it is.
+/// Creates a directory and its parents with mode 755 regardless of the umask, so that other users can reach
+/// what is inside. Existing directories are not changed.
 pub(super) fn make_way(directory: &Path) -> io::Result<()> {
     let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && !dir.is_dir();
     let missing: Vec<&Path> = directory.ancestors().take_while(is_missing).collect();
@@ -196,12 +200,12 @@ pub(super) fn make_way(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// A limit as far as it can be had here. Above the hard one only root may go, in a container often not even root; and nobody
-/// has more files than `fs.nr_open`.
+/// Lowers a resource limit to the highest value that can be set here. Only root can exceed the hard limit,
+/// and often not in a container. No process can exceed `fs.nr_open` open files.
 fn attainable(path: &str, (what, soft, hard): (Resource, u64, u64)) -> (u32, u64, u64) {
     let resource = number(what);
     let Some(own) = exchange_limit(resource, None) else { return (resource, soft, hard) };
-    // What may be raised here may be raised in the child. Back down everybody may go.
+    // If this process can raise the limit, so can the child. Lowering it again is always allowed.
     let can_be_had = |hard: u64| {
         hard <= own.rlim_max || {
             let raised = exchange_limit(resource, Some(libc::rlimit { rlim_max: hard, ..own })).is_some();
@@ -220,16 +224,16 @@ fn attainable(path: &str, (what, soft, hard): (Resource, u64, u64)) -> (u32, u64
     (resource, soft.min(most), most)
 }
 
-/// The limit of this process, which then has another one if that is given; `None`: it may not.
+/// Returns this process's limit, and sets it to `new` if that is given. Returns `None` if the call fails.
 fn exchange_limit(resource: u32, new: Option<libc::rlimit>) -> Option<libc::rlimit> {
     let mut old = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     let new = new.as_ref().map_or(std::ptr::null(), std::ptr::from_ref);
-    // SAFETY: one struct is read, if there is one, the other written, and both live until it returns.
+    // SAFETY: `new` is null or valid, `old` is writable, and both outlive the call.
     let done = unsafe { libc::prlimit(0, resource as _, new, &raw mut old) };
     (done == 0).then_some(old)
 }
 
-/// musl has signed numbers for them.
+/// Returns the `RLIMIT_*` number of a resource. The cast is needed because musl's constants are signed.
 #[allow(clippy::unnecessary_cast, reason = "not with every C library")]
 fn number(resource: Resource) -> u32 {
     let number = match resource {
@@ -253,13 +257,15 @@ fn number(resource: Resource) -> u32 {
     number as u32
 }
 
-/// What a start under way executes, as far as its error may name it. The whole program is larger than any piece that a service
-/// keeps: when thousands start at once, each would leave a hole that nothing fills.
+/// The details of a start in progress that its error message may need.
+///
+/// Keeping the whole [`Program`] instead would fragment the heap when thousands of services start at once,
+/// because it is larger than any long-lived allocation.
 pub(super) struct Attempt {
     name: Box<str>,
     file: Box<Path>,
     directory: Option<Box<Path>>,
-    /// What it says of these; `None`: nothing.
+    /// The configured user, group and nice value, or `None` if none of them is set.
     identity: Option<Box<Names>>,
 }
 
@@ -283,14 +289,14 @@ impl Attempt {
     }
 }
 
-/// The keeper says at which step it ended, and with which errno.
+/// Builds the error for a start that failed at `step` with `errno`.
 pub(super) fn explain(attempt: &Attempt, step: u8, errno: i32) -> SpawnError {
     let source = io::Error::from_raw_os_error(errno);
     let name = attempt.name.to_string();
     let identity = attempt.identity.as_deref().unwrap_or(&Names { user: None, group: None, nice: None });
     let directory = attempt.directory.as_deref().unwrap_or(Path::new("."));
     let at =
-        |what: &str, value: &Option<String>| format!("{what} {}", value.as_deref().unwrap_or("of woodward"));
+        |what: &str, value: &Option<String>| format!("{what} {}", value.as_deref().unwrap_or("(inherited from woodward)"));
     let step = match Step::from_number(step) {
         Some(Step::Lease) => {
             return SpawnError::NoRight;
@@ -323,19 +329,19 @@ pub(super) fn explain(attempt: &Attempt, step: u8, errno: i32) -> SpawnError {
         Some(Step::Session) => "session".to_owned(),
         Some(Step::Descriptors) => "descriptors".to_owned(),
         Some(Step::Clone) => "new process".to_owned(),
-        Some(Step::Prepare) | None => "preparations".to_owned(),
+        Some(Step::Prepare) | None => "preparing the process".to_owned(),
     };
     SpawnError::Step { step, source }
 }
 
-/// From the first line of a script, or the loader an ELF file asks for.
+/// Returns the interpreter from a script's first line, or the loader that an ELF file names.
 fn interpreter(file: &Path) -> Option<String> {
     let start = input::peek(file, 4096)?;
     match start.strip_prefix(b"#!") {
         Some(rest) => {
             let line = std::str::from_utf8(rest.split(|&byte| byte == b'\n').next()?).ok()?;
             let name = line.split([' ', '\t']).find(|word| !word.is_empty())?;
-            // The kernel takes it for a part of the name.
+            // The kernel treats a carriage return as part of the name.
             Some(name.replace('\r', "\\r (the file has Windows line endings)"))
         }
         None if start.starts_with(b"\x7fELF") => {
@@ -354,7 +360,7 @@ mod tests {
 
     #[test]
     fn a_limit_above_what_can_be_had_is_the_most_there_is() {
-        // No kernel gives anybody so many files.
+        // No kernel allows this many open files.
         let (resource, soft, hard) = attainable("t/a", (Resource::Nofile, 1 << 40, 1 << 40));
         let own = exchange_limit(resource, None).expect("its own");
         assert!(soft == hard && hard >= own.rlim_max && hard < 1 << 40, "{soft}:{hard}");
@@ -379,7 +385,7 @@ mod tests {
         let way = bed.path().join("srv/app");
         let made = std::thread::scope(|scope| {
             let masked = scope.spawn(|| {
-                // SAFETY: plain calls; the mask is this thread's alone, or stays as it is.
+                // SAFETY: the calls take no pointers. The umask is changed only if this thread has its own.
                 unsafe {
                     if libc::unshare(libc::CLONE_FS) == 0 {
                         libc::umask(0o077);

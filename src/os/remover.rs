@@ -1,23 +1,23 @@
-//! Removes control groups beside everything else, when all is to end: the kernel takes its time for each.
+//! Removes cgroups on a background thread during a shutdown, because each removal is slow.
 
 use std::sync::mpsc::{Sender, channel};
 use std::thread::{Builder, JoinHandle};
 
 use super::cgroup::Group;
 
-/// A thread that removes what it is given.
+/// A thread that removes the cgroups that are sent to it.
 pub(super) struct Remover {
     groups: Sender<Group>,
     thread: JoinHandle<()>,
 }
 
 impl Remover {
-    /// `None`: there is no thread to be had, and everything is removed in the end.
+    /// Starts the thread. Returns `None` if that fails, and the cgroups are then removed at exit.
     pub fn start() -> Option<Remover> {
         let (groups, given) = channel::<Group>();
         let remove = move || {
             for group in given {
-                // Where somebody was left alone, the keeper's end is theirs.
+                // This fails if the cgroup contains spared processes. The keeper kills those when it exits.
                 let _ = group.remove_all();
             }
         };
@@ -26,16 +26,16 @@ impl Remover {
         Some(Remover { groups, thread })
     }
 
-    /// Nobody comes into this one any more.
+    /// Queues the removal of a cgroup that will not be used again.
     pub fn remove(&self, group: Group) {
-        // A thread that is gone has left it to the end.
+        // If the thread is gone, the cgroup is removed at exit.
         let _ = self.groups.send(group);
     }
 
-    /// Returns when all are gone that it was given.
+    /// Waits until all queued cgroups have been removed.
     pub fn finish(self) {
         drop(self.groups);
-        // A thread that panicked has left the rest to the end.
+        // If the thread has panicked, the remaining cgroups are removed at exit.
         let _ = self.thread.join();
     }
 }

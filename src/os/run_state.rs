@@ -1,5 +1,7 @@
-//! The run state directory, should somebody remove it or what is in it while a daemon runs: cleaners of `/tmp` and `/run` do, and
-//! people. The keeper does the same for what is its own.
+//! Recreates the run state directory if it or its contents are deleted while the daemon runs.
+//!
+//! Cleanup jobs for `/tmp` and `/run` do that, and so do operators. The keeper restores its own files in the
+//! same way.
 
 use std::fs::{self, DirBuilder, Metadata};
 use std::io;
@@ -13,13 +15,14 @@ use tokio::io::{Interest, unix::AsyncFd};
 
 use super::cgroup;
 
-/// Between the first removal and what is done about it: whoever removes a directory would else find it full again.
+/// The delay between the first deletion and the repair. Without it, a recursive delete would find the
+/// directory filled again.
 const REMOVING: Duration = Duration::from_secs(1);
-/// After the directory could not be made anew.
+/// The delay before a failed repair is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// Calls `look` whenever something in this directory has been removed, a moment later. The directory is there again then, if that
-/// can be, with the file that tells where the control groups are. Ends where the kernel cannot tell of removals.
+/// Calls `on_removal` shortly after each deletion in this directory. Before that, it recreates the directory
+/// and the cgroup location file if possible. Returns if inotify is unavailable.
 pub async fn watch(directory: PathBuf, look: impl Fn()) {
     let note = directory.join(cgroup::NOTE);
     let groups = fs::read(&note);
@@ -39,7 +42,7 @@ pub async fn watch(directory: PathBuf, look: impl Fn()) {
         let _ = DirBuilder::new().recursive(true).mode(0o700).create(&directory);
         open.iter().for_each(open_again);
         open = open_directories(&directory);
-        // First, so that nothing is missed that is removed meanwhile.
+        // Watch first, so that a deletion during the repair is not missed.
         watched = removals(&directory);
         if let Ok(groups) = &groups
             && !note.exists()
@@ -50,24 +53,25 @@ pub async fn watch(directory: PathBuf, look: impl Fn()) {
     }
 }
 
-/// It and those above that others may enter, as services under other users do to reach what lies there.
+/// Returns the directory and those of its ancestors that other users can access. Services that run as other
+/// users need that access.
 fn open_directories(directory: &Path) -> Vec<(PathBuf, Metadata)> {
     let all = directory.ancestors().filter_map(|path| Some((path.to_owned(), fs::metadata(path).ok()?)));
     all.filter(|(_, found)| found.mode() & 0o077 != 0).collect()
 }
 
-/// A directory that was made anew, and so is closed, is as open as the one before.
+/// Restores the previous permissions of a directory that was recreated as private.
 fn open_again((path, before): &(PathBuf, Metadata)) {
-    // File systems give numbers of removed files to new ones.
+    // Also compare the creation time, because file systems reuse inode numbers.
     let which = |found: &Metadata| (found.dev(), found.ino(), found.created().ok());
     let is_new = |now: &Metadata| which(now) != which(before) && now.mode() & 0o777 == 0o700;
     if fs::metadata(path).is_ok_and(|now| is_new(&now)) {
-        // Refused, it is somebody else's.
+        // This fails if another user owns the directory.
         let _ = fs::set_permissions(path, before.permissions());
     }
 }
 
-/// Readable when something in this directory is removed, or it itself.
+/// Returns an inotify descriptor that becomes readable when the directory or a file in it is deleted.
 fn removals(directory: &Path) -> io::Result<AsyncFd<OwnedFd>> {
     let inotify = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK)?;
     let what = AddWatchFlags::IN_DELETE | AddWatchFlags::IN_DELETE_SELF | AddWatchFlags::IN_MOVE_SELF;

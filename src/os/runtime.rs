@@ -1,17 +1,19 @@
-//! The runtime of a process that others rely on.
+//! Builds the tokio runtime for long-running processes such as the daemon.
 
 use std::io;
 use std::time::Duration;
 
 use tokio::runtime::{Builder, Runtime};
 
-/// What its threads that may wait are called.
+/// The name of the runtime's blocking threads.
 const NAME: &str = "woodward-waits";
 
-/// One thread for everything, and beside it those that wait for disks and names. The first of these is there from the beginning,
-/// and none goes: on a host that has no more threads to give, tokio panics if it needs one and has none.
+/// Builds a single-threaded runtime with a pool for blocking calls, such as disk access and name lookups.
+///
+/// The first blocking thread is started immediately, and none ever exits. Otherwise tokio would panic if it
+/// needed a thread on a host that has run out of them.
 pub fn lasting() -> io::Result<Runtime> {
-    // It would panic here, too.
+    // Check that a thread can be created, because tokio would panic below if not.
     let _ = std::thread::Builder::new().spawn(|| ())?.join();
     let runtime = Builder::new_current_thread()
         .enable_all()
@@ -37,7 +39,7 @@ mod tests {
             names.filter(|name| name.trim() == NAME).count()
         };
         let there = async {
-            // It gives itself its name.
+            // The thread sets its name only after it has started.
             while named() == 0 {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }

@@ -1,14 +1,14 @@
-//! A process beside a service that is not ours: what `woodward ready` needs of the operating system under a manager
-//! that is not woodward.
+//! The operating system support for `woodward ready`, which runs a *sidecar* process next to a service under
+//! another service manager.
 //!
 //! ```text
-//! systemd ──► woodward ready ──exec──► COMMAND                 the main process: same pid, same limits, same parent
-//!                   └─fork─fork─► aside: reads its pipes, tells $NOTIFY_SOCKET
+//! systemd ──► woodward ready ──exec──► COMMAND                 the main process: same PID, same limits, same parent
+//!                   └─fork─fork─► sidecar: reads the command's pipes, writes to $NOTIFY_SOCKET
 //! ```
 //!
-//! The process aside is forked twice, so that it is nobody's child that the command could wait for by mistake. It is in a
-//! session of its own and blocks every signal, so a signal to the group of the service is not for it; it holds none of the
-//! service's descriptors but the two it writes to.
+//! The sidecar is forked twice, so that it is not a child that the command could wait for by mistake. It has
+//! its own session and blocks all signals, so signals to the service's process group do not affect it. Of the
+//! service's descriptors it keeps only stdout and stderr.
 #![allow(
     clippy::disallowed_methods,
     reason = "there is no keeper here: a probe command is a child of its asker"
@@ -38,37 +38,38 @@ use tokio::io::unix::AsyncFd;
 pub use super::cgroup::{child_of, clear_v1, has_guests, kill_with, lend, lent};
 use super::socket::set_nonblocking;
 
-/// The end that systemd knows for a command that could not be executed (`systemd.exec(5)`).
+/// systemd's exit code for a command that could not be executed (`systemd.exec(5)`).
 pub const CANNOT_EXECUTE: u8 = 203;
-/// Variables of the service that are not for its command when `woodward ready` speaks for it.
+/// The environment variables that are withheld from the command, because `woodward ready` handles them on its
+/// behalf.
 pub const OURS: &[&str] = &["NOTIFY_SOCKET", "JOURNAL_STREAM"];
-/// For the answer to a barrier.
+/// How long to wait for the answer to `BARRIER=1`.
 const BARRIER: Duration = Duration::from_secs(5);
-/// Bytes that are passed on at once: what a pipe holds.
+/// The number of bytes that are forwarded at once, which is the capacity of a pipe.
 const BUFFER_SIZE: usize = 64 << 10;
 
-/// Who this process is after [`sidecar`].
+/// The process in which [`sidecar`] has returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
-    /// The one that was there before.
+    /// The original process.
     Main,
-    /// The one beside it.
+    /// The new sidecar process.
     Aside,
 }
 
-/// Makes the sidecar. It keeps standard output, standard error and the descriptors `keep`, no others. To be called
-/// while there is one thread.
+/// Forks the sidecar, which keeps only stdout, stderr and the descriptors in `keep`. Call this while the
+/// process has only one thread.
 pub fn sidecar(keep: &[RawFd]) -> io::Result<Side> {
-    // SAFETY: there is one thread, so the child may do what it likes.
+    // SAFETY: there is only one thread, so the child's state is consistent.
     match unsafe { fork() }? {
         ForkResult::Parent { child } => {
             waitpid(child, None)?;
             Ok(Side::Main)
         }
         ForkResult::Child => {
-            // SAFETY: as above.
+            // SAFETY: there is still only one thread.
             if !matches!(unsafe { fork() }, Ok(ForkResult::Child)) {
-                // SAFETY: plain call; nothing of the parent's is flushed twice.
+                // SAFETY: `_exit` runs no handlers, so the parent's buffers are not flushed twice.
                 unsafe { libc::_exit(0) };
             }
             let _ = sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::all()), None);
@@ -79,7 +80,7 @@ pub fn sidecar(keep: &[RawFd]) -> io::Result<Side> {
     }
 }
 
-/// Its name in version 0.1.
+/// The name of [`sidecar`] in version 0.1.
 #[doc(hidden)]
 pub use sidecar as aside;
 
@@ -87,7 +88,7 @@ fn forget_all_but(keep: &[RawFd]) {
     let open = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
     let open: Vec<RawFd> = open.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
     for fd in open.into_iter().filter(|fd| !keep.contains(fd) && !(1..=2).contains(fd)) {
-        // SAFETY: nothing of this process knows these: they were given to the service.
+        // SAFETY: these descriptors were passed for the service, and nothing in this process owns them.
         unsafe { libc::close(fd) };
     }
     if let Ok(null) = File::options().read(true).write(true).open("/dev/null")
@@ -97,8 +98,9 @@ fn forget_all_but(keep: &[RawFd]) {
     }
 }
 
-/// Executes a command in place of this process, found in `PATH`, with the signals this one was given and without the
-/// variables named. Returns why that was not possible.
+/// Replaces this process with a command that is searched for in `PATH`. The command gets this process's
+/// original signal settings, and its environment except for the variables in `without`. Returns only on
+/// failure.
 pub fn execute(command: &[OsString], without: &[&str]) -> io::Error {
     let text = |text: &OsString| CString::new(text.as_bytes());
     let variables = std::env::vars_os().filter(|(name, _)| !without.iter().any(|of| name == of));
@@ -118,21 +120,21 @@ pub fn execute(command: &[OsString], without: &[&str]) -> io::Error {
     }
 }
 
-/// A pipe; both ends are closed by an exec.
+/// Creates a pipe with close-on-exec set on both ends.
 pub fn pipe() -> io::Result<(OwnedFd, OwnedFd)> {
     Ok(pipe2(nix::fcntl::OFlag::O_CLOEXEC)?)
 }
 
-/// The end of a pipe that is written to, open for both directions, so that nobody who writes to it is ever killed by
-/// SIGPIPE when its reader has gone.
+/// Reopens the write end of a pipe for reading and writing, so that a writer never gets SIGPIPE after the
+/// reader has exited.
 pub fn both_directions(writer: &OwnedFd) -> io::Result<OwnedFd> {
     let file = format!("/proc/self/fd/{}", writer.as_raw_fd());
     Ok(File::options().read(true).write(true).open(file)?.into())
 }
 
-/// `fd` becomes what `of` is, for whatever is executed next.
+/// Duplicates `of` to the number `fd`, for the next program that is executed to inherit.
 pub fn put(of: &OwnedFd, fd: RawFd) -> io::Result<()> {
-    // SAFETY: plain calls. What was at this number was the service's, or is not needed any more before the exec.
+    // SAFETY: any descriptor at this number was passed for the service, or is not used again before the exec.
     let done = unsafe {
         match of.as_raw_fd() == fd {
             true => libc::fcntl(fd, libc::F_SETFD, 0),
@@ -142,18 +144,18 @@ pub fn put(of: &OwnedFd, fd: RawFd) -> io::Result<()> {
     if done < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
-/// Whether standard output and standard error are one and the same.
+/// Returns whether stdout and stderr refer to the same file.
 pub fn one_output() -> bool {
     let of = |fd: RawFd| nix::sys::stat::fstat(borrowed(fd)).map(|stat| (stat.st_dev, stat.st_ino));
     matches!((of(1), of(2)), (Ok(out), Ok(error)) if out == error)
 }
 
 fn borrowed(fd: RawFd) -> std::os::fd::BorrowedFd<'static> {
-    // SAFETY: used for standard output and standard error, which nobody closes.
+    // SAFETY: this is used only for stdout and stderr, which are never closed.
     unsafe { std::os::fd::BorrowedFd::borrow_raw(fd) }
 }
 
-/// Another process, by its pidfd.
+/// A process, referenced by a pidfd.
 #[derive(Debug)]
 pub struct Process {
     pid: i32,
@@ -161,27 +163,27 @@ pub struct Process {
 }
 
 impl Process {
-    /// This one.
+    /// Opens the current process.
     pub fn own() -> io::Result<Process> {
         Process::open(std::process::id().cast_signed())
     }
 
-    /// Fails with ESRCH if there is none.
+    /// Opens a process by PID. Fails with `ESRCH` if it does not exist.
     pub fn open(pid: i32) -> io::Result<Process> {
         Ok(Process { pid, pidfd: super::process_tree::pidfd(pid)? })
     }
 
-    /// Its number.
+    /// Returns the PID.
     pub fn pid(&self) -> i32 {
         self.pid
     }
 
-    /// The number of its descriptor.
+    /// Returns the pidfd's descriptor number.
     pub fn descriptor(&self) -> RawFd {
         self.pidfd.as_raw_fd()
     }
 
-    /// For how long it has been there.
+    /// Returns the time since the process started.
     pub fn age(&self) -> Option<Duration> {
         let ticks = super::clock::started(self.pid);
         let second = nix::unistd::sysconf(nix::unistd::SysconfVar::CLK_TCK).ok()??;
@@ -190,9 +192,9 @@ impl Process {
         (ticks > 0).then(|| Duration::from(now).saturating_sub(born))
     }
 
-    /// Returns when it has ended.
+    /// Resolves when the process has exited.
     pub async fn ended(&self) {
-        // SAFETY: the descriptor stays the same and open as long as `self`, which this borrows.
+        // SAFETY: the descriptor stays open and unchanged while `self` is borrowed.
         let watched = unsafe { AsyncFd::register_with_interest(self.pidfd.as_fd(), Interest::READABLE) };
         match watched {
             Ok(watched) => drop(watched.readable().await),
@@ -201,17 +203,17 @@ impl Process {
     }
 }
 
-/// Runs a command with this process's environment (but [`OURS`]) and standard output; what it ended with, in words, if
-/// that was not 0. Killed, with its group, when nobody waits for it any more.
+/// Runs a command with this process's stdout, stderr and environment, except for [`OURS`]. If it fails, the
+/// error describes its exit status. Dropping the future kills the command's process group.
 pub async fn run(command: &[String]) -> Result<(), String> {
     Running::start(command, [Stdio::null(), Stdio::inherit(), Stdio::inherit()])?.succeeds().await
 }
 
-/// Its name in version 0.1.
+/// The name of [`output`] in version 0.1.
 #[doc(hidden)]
 pub use output as said;
 
-/// The same, and its output: at most what a pipe holds.
+/// Like [`run`], but returns the command's output, which must fit into a pipe.
 pub async fn output(command: &[String]) -> Result<String, String> {
     let mut running = Running::start(command, [Stdio::null(), Stdio::piped(), Stdio::inherit()])?;
     let output = running.child.stdout.take();
@@ -219,7 +221,8 @@ pub async fn output(command: &[String]) -> Result<String, String> {
     read(output)
 }
 
-/// The same; what it complains of is its error, and nowhere else.
+/// Like [`output`], but also captures stderr. If the command fails, the last line of its stderr becomes the
+/// error.
 pub async fn asked(command: &[String]) -> Result<String, String> {
     let mut running = Running::start(command, [Stdio::null(), Stdio::piped(), Stdio::piped()])?;
     let (output, errors) = (running.child.stdout.take(), running.child.stderr.take());
@@ -232,13 +235,13 @@ pub async fn asked(command: &[String]) -> Result<String, String> {
     }
 }
 
-/// What a command that has ended has written.
+/// Reads the output of a command that has exited.
 fn read(from: Option<impl Into<OwnedFd>>) -> Result<String, String> {
     let mut bytes = Vec::new();
     if let Some(from) = from {
         let from: OwnedFd = from.into();
-        // Without waiting for the end: whom it has left in the background, as ssh does, may hold the other one for hours, or
-        // write for ever.
+        // Do not wait for end of file. A background process that the command left, as ssh does, may hold the
+        // pipe open for hours or write forever.
         let most = BUFFER_SIZE as u64;
         let read = set_nonblocking(&from).and_then(|()| File::from(from).take(most).read_to_end(&mut bytes));
         if let Err(error) = read
@@ -250,12 +253,12 @@ fn read(from: Option<impl Into<OwnedFd>>) -> Result<String, String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// The children of a process, of its first thread.
+/// Returns the children of a process's main thread.
 pub fn children(pid: i32) -> Vec<i32> {
     super::process_tree::children(pid)
 }
 
-/// A command that is running.
+/// A running command. Dropping it kills its process group.
 #[derive(Debug)]
 pub struct Running {
     program: String,
@@ -263,12 +266,12 @@ pub struct Running {
 }
 
 impl Running {
-    /// Starts one that has all that this process has: its input, its outputs, its sockets.
+    /// Starts a command that inherits this process's stdio and sockets.
     pub fn like_this_one(command: &[String]) -> Result<Running, String> {
         Running::start(command, [Stdio::inherit(), Stdio::inherit(), Stdio::inherit()])
     }
 
-    /// Its process.
+    /// Returns the command's PID.
     pub fn pid(&self) -> i32 {
         self.child.id().cast_signed()
     }
@@ -280,7 +283,7 @@ impl Running {
         for name in OURS {
             command.env_remove(name);
         }
-        // SAFETY: one system call, which may be made between fork and exec.
+        // SAFETY: the closure makes one system call, which is safe between fork and exec.
         unsafe {
             command.pre_exec(|| Ok(sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None)?))
         };
@@ -295,7 +298,7 @@ impl Running {
         }
     }
 
-    /// Waits for its end.
+    /// Waits for the command to exit.
     pub async fn ended(&mut self) -> Result<ExitStatus, String> {
         let told = |program: &str, error: io::Error| format!("{program}: {error}");
         let process = Process::open(self.pid()).map_err(|e| told(&self.program, e))?;
@@ -313,7 +316,7 @@ impl Drop for Running {
     }
 }
 
-/// systemd, or whoever else listens at `$NOTIFY_SOCKET`.
+/// The service manager that listens on `$NOTIFY_SOCKET`, usually systemd.
 #[derive(Debug)]
 pub struct Manager {
     socket: UnixDatagram,
@@ -321,18 +324,18 @@ pub struct Manager {
 }
 
 impl Manager {
-    /// `None`: nobody listens.
+    /// Returns the service manager, or `None` if `NOTIFY_SOCKET` is not set.
     pub fn find() -> Option<Manager> {
         let address = std::env::var_os("NOTIFY_SOCKET").filter(|address| !address.is_empty())?;
         Some(Manager { socket: UnixDatagram::unbound().ok()?, address })
     }
 
-    /// The number of its descriptor.
+    /// Returns the socket's descriptor number.
     pub fn descriptor(&self) -> RawFd {
         self.socket.as_raw_fd()
     }
 
-    /// Tells it; waits while it is too busy to take it.
+    /// Sends an sd_notify message. Blocks while the manager's queue is full.
     pub fn tell(&self, text: &str) -> io::Result<()> {
         let address = match self.address.as_bytes() {
             [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
@@ -341,7 +344,8 @@ impl Manager {
         self.socket.send_to_addr(text.as_bytes(), &address).map(drop)
     }
 
-    /// Returns when all that was told has been understood, so that who told it may end. For a few seconds at most.
+    /// Sends `BARRIER=1` and waits a few seconds at most until the manager has processed all earlier
+    /// messages. After that, the sender may exit.
     pub fn understood(&self) -> io::Result<()> {
         let (reader, writer) = pipe()?;
         let address = match self.address.as_bytes() {
@@ -358,7 +362,8 @@ impl Manager {
     }
 }
 
-/// What a service writes, passed on to where it would have gone. Ends when nobody can write any more.
+/// Forwards a service's output from a pipe to its original destination, until all writers have closed the
+/// pipe.
 #[derive(Debug)]
 pub struct Passing {
     pipe: File,
@@ -367,7 +372,7 @@ pub struct Passing {
     state: Arc<State>,
 }
 
-/// What others may know of a [`Passing`].
+/// The progress of a [`Passing`], which other threads can read.
 #[derive(Debug)]
 pub struct State {
     reader: OwnedFd,
@@ -376,39 +381,42 @@ pub struct State {
 }
 
 impl State {
-    /// All that was written so far has been passed on.
+    /// Returns whether all output so far has been forwarded.
     pub fn is_idle(&self) -> bool {
         let mut left: libc::c_int = 0;
-        // SAFETY: writes to `left`; the descriptor is our own.
+        // SAFETY: the call writes only to `left`, and `self` owns the descriptor.
         let asked = unsafe { libc::ioctl(self.reader.as_raw_fd(), libc::FIONREAD, &mut left) };
-        // In this order: what has just been taken out of the pipe is noted as busy before.
+        // Check the pipe before `busy`. The forwarder sets `busy` before it reads, so output in transit is
+        // not missed.
         let empty = asked != 0 || left == 0;
         empty && !self.busy.load(Ordering::SeqCst) || self.is_over()
     }
 
-    /// Nobody can write any more.
+    /// Returns whether all writers have closed the pipe and forwarding has ended.
     pub fn is_over(&self) -> bool {
         self.over.load(Ordering::SeqCst)
     }
 }
 
 impl Passing {
-    /// From `pipe` to standard output (1) or standard error (2), in the name of the process `main`, as far as that is
-    /// allowed: the journal then knows the lines as its lines.
+    /// Creates a forwarder from `pipe` to stdout (1) or stderr (2). Where permitted, it sends with the
+    /// credentials of process `main`, so that journald attributes the lines to that process.
     pub fn new(pipe: OwnedFd, to: RawFd, main: i32) -> io::Result<Passing> {
         let reader = pipe.try_clone()?;
         let state = State { reader, busy: AtomicBool::new(false), over: AtomicBool::new(false) };
         Ok(Passing { pipe: pipe.into(), to, main, state: Arc::new(state) })
     }
 
-    /// What others may know of it.
+    /// Returns the shared progress state.
     pub fn state(&self) -> Arc<State> {
         self.state.clone()
     }
 
-    /// Passes on until nobody can write any more; `look` sees every piece first. Waits as long as whoever takes it
-    /// makes it wait. A piece that is not taken is dropped, so that the service goes on, and the next one is tried: a disk
-    /// that is full has room again some time.
+    /// Forwards output until all writers have closed the pipe. `look` is called with each chunk before it is
+    /// written.
+    ///
+    /// This blocks as long as the destination does. A chunk that cannot be written is dropped so that the
+    /// service keeps running. The next chunk is tried again, because a full disk may recover.
     pub fn run(mut self, mut look: impl FnMut(&[u8])) {
         hurry();
         let mut buffer = vec![0; BUFFER_SIZE];
@@ -431,16 +439,19 @@ impl Passing {
     }
 }
 
-/// Gives this thread a real-time priority, where that is allowed. When a service crashes, systemd kills at once what is left
-/// of it (`KillMode=mixed`), this process too: its last words have to be read before, on a busy machine as well. It cannot
-/// starve others: it has work only as fast as the service, which has no such priority, writes.
+/// Gives this thread a real-time priority, where that is permitted.
+///
+/// When a service crashes, systemd immediately kills its remaining processes (`KillMode=mixed`), including
+/// this one. The service's last output must be forwarded before that, even on a busy machine. The thread
+/// cannot starve others, because it works only as fast as the service writes.
 fn hurry() {
-    // A unit may have who asks for it killed (`SystemCallFilter=~@resources`).
+    // Skip this under seccomp, because the unit's filter may kill the caller
+    // (`SystemCallFilter=~@resources`).
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     if !status.lines().any(|line| line.split_whitespace().eq(["Seccomp:", "0"])) {
         return;
     }
-    // SAFETY: plain calls; `sched_param` is plain numbers.
+    // SAFETY: a zeroed `sched_param` is valid, and the pointer refers to a local value.
     unsafe {
         let mut wanted: libc::sched_param = std::mem::zeroed();
         wanted.sched_priority = libc::sched_get_priority_min(libc::SCHED_FIFO);
@@ -448,16 +459,16 @@ fn hurry() {
     }
 }
 
-/// How lines are passed on.
+/// The way in which output is written to its destination.
 #[derive(Clone, Copy, Debug)]
 enum Way {
-    /// With the credentials of this process, which takes a socket and CAP_SYS_ADMIN.
+    /// With the credentials of the process with this PID. This needs a socket and CAP_SYS_ADMIN.
     InItsName(i32),
-    /// As this process's own.
+    /// With an ordinary write, as the sidecar itself.
     Plainly,
 }
 
-/// Writes all of it, or as much as is taken; how it went.
+/// Writes as much of `text` as the destination accepts, and returns the mode to use next time.
 fn pass(to: RawFd, mut way: Way, mut text: &[u8]) -> Way {
     use nix::errno::Errno::{EAGAIN, EINTR};
     while !text.is_empty() {
@@ -471,7 +482,8 @@ fn pass(to: RawFd, mut way: Way, mut text: &[u8]) -> Way {
             (Err(EAGAIN), _) => {
                 let _ = poll(&mut [PollFd::new(borrowed(to), PollFlags::POLLOUT)], PollTimeout::NONE);
             }
-            // It is no socket, this is not allowed, or that process is gone: its last lines are passed on all the same.
+            // The destination is not a socket, the privilege is missing, or the process has exited. Write the
+            // lines without credentials instead.
             (Err(_), Way::InItsName(_)) => way = Way::Plainly,
             (Err(_), Way::Plainly) => break,
         }
@@ -486,21 +498,22 @@ fn write_as(to: RawFd, pid: i32, text: &[u8]) -> nix::Result<usize> {
     sendmsg::<()>(to, &[io::IoSlice::new(text)], &with, MsgFlags::MSG_NOSIGNAL, None)
 }
 
-/// The place, among abstract sockets, where the sidecar of this start of the unit can be asked for.
+/// Returns the abstract socket address of the sidecar for this invocation of the unit.
 fn meeting() -> Option<SocketAddr> {
     let start = std::env::var("INVOCATION_ID").ok()?;
     SocketAddr::from_abstract_name(format!("woodward-ready/{start}")).ok()
 }
 
-/// Where the sidecar will hear others. To be called before it is made: who comes while it begins is heard too.
+/// Binds the socket on which the sidecar accepts [`drained`] requests. Call this before forking the sidecar,
+/// so that no request is missed while it starts.
 pub fn meet() -> Option<UnixListener> {
     let listener = UnixListener::bind_addr(&meeting()?).ok()?;
     listener.set_nonblocking(true).ok()?;
     Some(listener)
 }
 
-/// Returns when the sidecar of this start has passed on what there was, or at the end of `patience`; at once if
-/// there is none.
+/// Waits until this invocation's sidecar has forwarded all pending output, for at most `timeout`. Returns
+/// immediately if there is no sidecar.
 pub fn drained(patience: Duration) {
     let Some(mut stream) = meeting().and_then(|at| std::os::unix::net::UnixStream::connect_addr(&at).ok())
     else {
@@ -510,7 +523,7 @@ pub fn drained(patience: Duration) {
     let _ = stream.read(&mut [0]);
 }
 
-/// The unit that this process is in, by its control group.
+/// Returns the systemd service that this process belongs to, according to its cgroup.
 pub fn own_unit() -> Option<String> {
     let group = super::cgroup::group_of("self")?;
     group.rsplit('/').find(|name| name.ends_with(".service")).map(str::to_owned)
@@ -531,7 +544,7 @@ mod tests {
         };
         let passing = std::thread::spawn(|| {
             hurry();
-            // SAFETY: asks only.
+            // SAFETY: the call takes no pointers.
             unsafe { libc::sched_getscheduler(0) }
         });
         assert_eq!(passing.join().expect("a policy"), expected);

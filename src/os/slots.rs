@@ -1,4 +1,4 @@
-//! What the client knows of the keeper's table, and of the generations whose processes are in it.
+//! The client's copy of the keeper's process table, and the current generation of each service.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
@@ -16,39 +16,41 @@ use super::stage::Watch;
 use super::{ExitStatus, Found, Launch, Role, Sink, SpawnError};
 use crate::plan::KillMode;
 
-/// Separates the path from the number in the name of a helper.
+/// Separates the service path from the number in a helper's name.
 pub(super) const HELPER: char = wire::HELPER as char;
 
 #[derive(Default)]
 pub(super) struct Table {
     pub slots: Vec<Slot>,
     pub free: BTreeSet<u32>,
-    /// The places of main processes, by path.
+    /// The slots of main processes, by path.
     pub mains: HashMap<Arc<str>, u32>,
-    /// Those of helpers, by path and number.
+    /// The slots of helpers, by path and number.
     pub helpers: HashMap<(Arc<str>, u32), u32>,
     pub children: HashMap<Arc<str>, Box<Child>>,
-    /// Of generations that an earlier daemon has started, until somebody asks for them.
+    /// The cgroups of generations that an earlier daemon started, until those generations are tracked in
+    /// `children`.
     pub found_groups: HashMap<Arc<str>, Group>,
     /// Starts that wait for a file system, by path.
     pub waiting: HashMap<Arc<str>, Vec<Waiting>>,
-    /// Orders that go with the next ones, as long as it is corked.
+    /// The requests that are being batched while `corked` is set.
     pub message: Message,
-    /// Shared by all starts of which the keeper has not said yet how they went.
+    /// A counter of the starts that the keeper has not answered yet. Each one holds a clone.
     pub under_way: Arc<()>,
     pub corked: bool,
     pub queue: VecDeque<(Vec<u8>, Vec<Descriptor>)>,
+    /// Whether each log pipe slot is in use.
     pub logs: Vec<bool>,
-    /// Empty groups of former generations: removed when there is time.
+    /// The cgroups of previous generations, which are removed after the next start.
     pub stale: Vec<Group>,
-    /// All is to end: it has the groups of generations that have. `None`: the daemon goes on.
+    /// Removes the cgroups of finished generations during a shutdown. `None` otherwise.
     pub remover: Option<Remover>,
     pub orphans: u64,
     pub signals: Option<mpsc::UnboundedSender<i32>>,
     pub receiver: Option<mpsc::UnboundedReceiver<i32>>,
 }
 
-/// A process, or the place for one.
+/// One slot of the keeper's table, with its process if it has one.
 pub(super) struct Slot {
     pub path: Arc<str>,
     pub role: Role,
@@ -58,84 +60,87 @@ pub(super) struct Slot {
     pub sink: Option<Sink>,
     pub defined: Option<Box<Defined>>,
     pub staging: Staging,
-    /// It has ended, and the keeper keeps its end until that is written down here.
+    /// The process has exited, and the keeper is waiting for the acknowledgement.
     pub owed: bool,
-    /// The keeper has been told of another main process and has not answered yet.
+    /// The new main process of a `Follow` request that the keeper has not answered yet.
     pub followed: Option<i32>,
 }
 
-/// How far a start that goes through the stage is.
+/// The progress of a start that goes through the stage.
 #[derive(Default)]
 pub(super) enum Staging {
-    /// It does not, or it has come out.
+    /// The start does not use the stage, or the stage has finished.
     #[default]
     None,
-    /// Asked for.
+    /// The start has been requested from the keeper.
     Waiting(Watch),
-    /// The stage is executed; somebody waits for what it says.
+    /// The stage is running, and a task is waiting for its outcome.
     Watched,
-    /// The process has ended; what the stage said is on its way.
+    /// The process has exited, and the stage's outcome has not arrived yet.
     Over(State),
-    /// It has failed; the end of its process is on its way.
+    /// The stage has failed, and the exit of its process has not been reported yet.
     Refused(Box<SpawnError>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The state of a slot, as the client knows it.
 pub(super) enum Stage {
     Idle,
     Asked,
     Running,
-    /// Found ended; the keeper still keeps it for us.
+    /// The process had already exited when this daemon started, and the keeper still holds its status.
     Ended,
 }
 
-/// What the start under way executes.
+/// The definition of a start in progress.
 pub(super) struct Defined {
     pub attempt: Attempt,
-    /// The keeper has it in a file, until it hears that it is no longer needed; else it went along in the message.
+    /// Whether the keeper holds the image as a file, which must be released after the start. Otherwise the
+    /// image was sent in the message.
     pub in_file: bool,
-    /// As long as it is one of [`Table::under_way`].
+    /// A clone of [`Table::in_flight`], until the keeper has answered.
     pub under_way: Option<Arc<()>>,
-    /// It goes into a group that others had before it: the same start without its sink, should the kernel let nobody in there.
+    /// A copy of the start without its sink, if it goes into a reused cgroup. It is used for a retry if the
+    /// kernel kills the process on entry.
     pub again: Option<Launch>,
 }
 
-/// Whether a stop command runs.
+/// Whether a stop command is running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Commanded {
     No,
     Yes,
-    /// And the main process has ended meanwhile.
+    /// The stop command is running, and the main process has exited in the meantime.
     Ended,
 }
 
-/// The generation of a path.
+/// The current generation of a service.
 pub(super) struct Child {
     pub generation: u64,
     pub kill: KillMode,
     pub group: Option<Group>,
-    /// Processor time that was used in it before, microseconds; `None`: nobody has asked yet.
+    /// The CPU time that earlier generations used in the same cgroup, in microseconds. `None` until it is
+    /// first needed.
     pub used_before: Option<u64>,
-    /// When it came into the group of the one before; `None`: it has one of its own.
+    /// When this generation entered its predecessor's cgroup, or `None` if it has its own.
     pub shares_since: Option<Time>,
-    /// Of all generations before it: how many of their processes the kernel has killed for want of memory, in groups that it does
-    /// not have.
+    /// The number of OOM kills in the service's earlier cgroups.
     pub starved_before: u64,
-    /// Its main process, also when it has ended.
+    /// The PID of the main process, which leads the session. It is kept after the process exits.
     pub leader: i32,
-    /// That has ended by SIGKILL.
+    /// Whether the main process was killed by SIGKILL.
     pub killed: bool,
-    /// Proved to be empty.
+    /// Whether the generation is known to have no processes.
     pub empty: bool,
-    /// A stop command runs for it, which is not to be swept away with what its main process leaves.
+    /// Whether a stop command is running. It must not be killed as a leftover when the main process exits.
     pub commanded: Commanded,
-    /// All of it were sent a signal: they have time until they are killed, also when the main process has
-    /// ended.
+    /// Whether all processes were sent a signal. They then get the full stop timeout, even if the main
+    /// process exits first.
     pub asked: bool,
 }
 
 impl Child {
-    /// Of a generation that has no process yet.
+    /// Returns the state of a generation that has no process yet.
     pub fn new(generation: u64, kill: KillMode) -> Child {
         Child {
             generation,
@@ -154,17 +159,18 @@ impl Child {
 }
 
 impl Table {
-    /// How many starts the keeper has not answered.
+    /// Returns the number of starts that the keeper has not answered yet.
     pub fn starts_under_way(&self) -> usize {
         Arc::strong_count(&self.under_way) - 1
     }
 
-    /// The start in this slot is not tried once more: whoever kills it means it.
+    /// Disables the retry of the start in this slot, because woodward is signalling it on purpose.
     pub fn start_once(&mut self, slot: u32) {
         self.slots[slot as usize].defined.iter_mut().for_each(|defined| defined.again = None);
     }
 
-    /// A line of the snapshot; what it means for whoever adopts.
+    /// Adds an entry from the keeper's snapshot. Returns it as a [`Found`] if it is a main process that is
+    /// not idle.
     pub fn enter(
         &mut self,
         slot: u32,
@@ -226,7 +232,8 @@ impl Table {
         }
     }
 
-    /// The slot of this name; a new one if it has none. `None`: the keeper's table is full.
+    /// Returns the slot of a process, allocating one if necessary. Returns `None` if the keeper's table is
+    /// full.
     pub fn slot(&mut self, path: &Arc<str>, role: Role) -> Option<u32> {
         if let Some(slot) = self.find(path, role) {
             return Some(slot);
@@ -245,8 +252,9 @@ impl Table {
         Some(slot)
     }
 
-    /// Whose a place below the directory of all groups is, and of which generation: `acs/naming+17`, and below it what the service
-    /// has made itself; of the first release `acs/naming/17`.
+    /// Returns the service and the generation that a relative cgroup path belongs to. The path is
+    /// `acs/naming+17` or, in the nested layout, `acs/naming/17`. It may continue with cgroups that the
+    /// service has created.
     pub fn child_at(&self, place: &str) -> Option<(Arc<str>, u64)> {
         let (path, number) = match place.find(MADE_FOR) {
             Some(at) => {
@@ -261,7 +269,8 @@ impl Table {
         };
         let child = self.children.get(path)?;
         let is_its_group = child.group.as_ref().and_then(Group::number) == Some(number);
-        // One that is no longer the child's has left somebody behind.
+        // If this is not the service's current cgroup, the process is a leftover of the generation in its
+        // name.
         Some((path.clone(), if is_its_group { child.generation } else { number }))
     }
 
@@ -279,7 +288,7 @@ impl Table {
         };
     }
 
-    /// Its place is free for somebody else.
+    /// Removes a process from the lookup by name.
     pub fn forget_name(&mut self, path: Arc<str>, role: Role) {
         match role {
             Role::Main => self.mains.remove(&path),

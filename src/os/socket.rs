@@ -1,4 +1,4 @@
-//! The channel to the keeper, as far as bytes and descriptors go.
+//! Sends and receives raw messages and descriptors on the channel to the keeper.
 
 use std::fs::File;
 use std::io::{self, IoSlice, IoSliceMut, Write};
@@ -31,10 +31,10 @@ pub(super) fn malformed(_: wire::Malformed) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "the keeper uses an incompatible protocol version")
 }
 
-/// Whether all that was sent through this socket has been read.
+/// Returns whether everything that was sent through this socket has been read.
 pub(crate) fn all_taken(socket: &UnixDatagram) -> bool {
     let mut left: libc::c_int = 0;
-    // SAFETY: writes to `left`; the descriptor is open as long as `socket`.
+    // SAFETY: the call writes only to `left`, and the descriptor is open while `socket` is.
     let asked = unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &mut left) };
     asked != 0 || left == 0
 }
@@ -46,7 +46,7 @@ pub(super) fn set_nonblocking(fd: &OwnedFd) -> io::Result<()> {
     Ok(())
 }
 
-/// One message and its descriptors.
+/// Receives one message, and returns its length and its descriptors.
 pub(super) async fn receive(
     channel: &AsyncFd<OwnedFd>,
     buffer: &mut [u8],
@@ -67,7 +67,7 @@ pub(super) async fn receive(
                 let mut descriptors = Vec::new();
                 for control in message.cmsgs()? {
                     if let ControlMessageOwned::ScmRights(numbers) = control {
-                        // SAFETY: new descriptors that nobody else knows.
+                        // SAFETY: the descriptors are new and have no other owner.
                         descriptors.extend(numbers.into_iter().map(|n| unsafe { OwnedFd::from_raw_fd(n) }));
                     }
                 }
@@ -80,7 +80,8 @@ pub(super) async fn receive(
     }
 }
 
-/// False: no room. A channel without another end takes everything: its end is told elsewhere.
+/// Sends a message, and returns false if the channel is full. Sending on a closed channel counts as success,
+/// because the reader reports the closure.
 pub(super) fn send(channel: &OwnedFd, message: &[u8], descriptors: &[Descriptor]) -> bool {
     let numbers: Vec<RawFd> = descriptors.iter().map(Descriptor::number).collect();
     let control = [ControlMessage::ScmRights(&numbers)];
@@ -94,7 +95,7 @@ pub(super) fn memory(bytes: &[u8]) -> io::Result<OwnedFd> {
     let fd = memfd_create(c"image", MFdFlags::MFD_CLOEXEC | MFdFlags::MFD_ALLOW_SEALING)?;
     let mut file = File::from(fd);
     file.write_all(bytes)?;
-    // What the keeper has is what was meant, whatever becomes of this process.
+    // Seal the file, so that the keeper's image cannot change whatever happens to this process.
     let seals =
         SealFlag::F_SEAL_SHRINK | SealFlag::F_SEAL_GROW | SealFlag::F_SEAL_WRITE | SealFlag::F_SEAL_SEAL;
     fcntl(&file, FcntlArg::F_ADD_SEALS(seals))?;

@@ -1,4 +1,4 @@
-//! The client with a keeper thread and real processes.
+//! Tests of the client with a keeper thread and real processes.
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 
 use super::*;
 
-/// A client with a keeper of its own, and the place where it is at home.
+/// The test harness: a client with its own keeper thread and state directory.
 struct Bed {
     os: Os,
     dir: tempfile::TempDir,
@@ -66,7 +66,7 @@ impl Events {
         }
     }
 
-    /// How a main process ended, when nothing is left.
+    /// Waits until the main process has exited and no process is left, and returns the exit status.
     async fn emptied(&mut self) -> ExitStatus {
         let status = self.exited().await;
         assert!(matches!(self.next().await, ProcessEvent::Emptied));
@@ -105,7 +105,7 @@ impl Bed {
         Events(events)
     }
 
-    /// What a shell script prints.
+    /// Runs a shell script and returns its output.
     async fn output(&self, script: &str, change: impl FnOnce(&mut Launch)) -> String {
         let (reader, writer) = nix::unistd::pipe().expect("a pipe");
         let mut events = self.launch_as(program("t/sh", &["sh", "-c", script]), 1, |launch| {
@@ -119,8 +119,10 @@ impl Bed {
     }
 }
 
-/// Returns when what was closed here before is closed everywhere. A process that some test has cloned, and that has not
-/// executed its program yet, has whatever was open then: a port is still listened at, a file is still being written.
+/// Waits until descriptors that this process has closed are also closed in its children.
+///
+/// A child that another test has cloned holds copies of all descriptors until its exec. Until then a port
+/// stays bound, and a file stays open for writing.
 pub(crate) fn closed_everywhere() {
     let own = std::fs::read("/proc/self/cmdline").expect("our own");
     let parent = std::process::id().to_string();
@@ -136,20 +138,20 @@ pub(crate) fn closed_everywhere() {
     }
 }
 
-/// A field of `/proc/PID/stat`, counted from the one behind the name.
+/// Returns field `n` of `/proc/PID/stat`, counted from the field after the name.
 fn field(pid: i32, n: usize) -> Option<String> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     stat.rsplit(") ").next()?.split(' ').nth(n).map(str::to_owned)
 }
 
-/// A process that will do nothing any more: it is gone, or the kernel has begun to take it away.
+/// Returns whether a process is gone or is already exiting.
 fn is_over(pid: i32) -> bool {
     const PF_EXITING: u64 = 4;
     let flags = field(pid, 6).and_then(|flags| flags.parse::<u64>().ok());
     flags.is_none_or(|flags| flags & PF_EXITING != 0)
 }
 
-/// What is said in a pipe until there are so many lines.
+/// Reads from a pipe until it has produced `lines` lines.
 async fn said(reader: &OwnedFd, lines: usize) -> String {
     let mut seen = String::new();
     let said = async {
@@ -162,7 +164,7 @@ async fn said(reader: &OwnedFd, lines: usize) -> String {
     seen
 }
 
-/// What is in a pipe.
+/// Returns the current contents of a pipe, without blocking.
 fn text(reader: &OwnedFd) -> String {
     use nix::fcntl::{FcntlArg, OFlag, fcntl};
     fcntl(reader, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).expect("a pipe");
@@ -190,7 +192,7 @@ async fn an_end_is_told_with_its_status() {
 
 impl Drop for Bed {
     fn drop(&mut self) {
-        // Its control groups go with it.
+        // This also removes the cgroups.
         self.os.exit(0);
     }
 }
@@ -209,7 +211,7 @@ async fn what_cannot_be_started_is_told_with_its_reason() {
     let plain = file("plain", "x", 0o644);
     let orphaned = file("orphaned", "#!/no/such/interpreter -x\n", 0o755);
     let binary = file("binary", "\x01\x02", 0o755);
-    // What somebody writes cannot be executed.
+    // A file cannot be executed while any process has it open for writing.
     closed_everywhere();
     let mut generation = 0;
     let mut check = async |change: &dyn Fn(&mut Program), message: &str| {
@@ -231,7 +233,7 @@ async fn what_cannot_be_started_is_told_with_its_reason() {
     check(&|p| p.working_directory = Some("/no/such".into()), directory).await;
     let user = "user nobody-by-this-name: not known on this host";
     check(&|p| p.identity.user = Some("nobody-by-this-name".to_owned()), user).await;
-    // After all this it still works.
+    // The service still starts after all these failures.
     let mut events = bed.launch(program("t/a", &["true"]), 100);
     events.started().await;
     assert_eq!(events.emptied().await, ExitStatus::Code(0));
@@ -244,7 +246,7 @@ async fn a_child_begins_with_clean_signals_a_session_of_its_own_and_three_descri
                   set -- $(cat /proc/$$/stat); [ $5 = $$ ] && [ $6 = $$ ] && echo leader";
     let output = bed.output(script, |_| {}).await;
     let zero = "0000000000000000";
-    // ls itself has the directory open as 3.
+    // Descriptor 3 is the directory that `ls` has opened.
     let expected = format!("SigBlk:\t{zero}\nSigIgn:\t{zero}\nSigCgt:\t{zero}\n0\n1\n2\n3\nleader\n");
     assert_eq!(output, expected);
 }
@@ -286,7 +288,8 @@ async fn environment_and_identity_are_as_asked() {
 async fn leftovers_of_a_dead_child_are_killed_before_it_counts_as_empty() {
     let bed = bed().await;
     let (reader, writer) = nix::unistd::pipe().expect("a pipe");
-    // One in its own session, one orphaned twice over, one deaf to SIGTERM; none of them ends by itself.
+    // One process has its own session and ignores SIGTERM, and another is orphaned twice over. Neither exits
+    // by itself.
     let script = "trap 'exit 3' USR1; setsid sh -c 'trap \"\" TERM; echo $$; exec sleep 1000' & \
                   (setsid sh -c 'sh -c \"echo \\$\\$; exec sleep 1000\" &' &) ; while :; do sleep 0.01; done";
     let mut events = bed.launch_as(program("t/a", &["sh", "-c", script]), 1, |launch| {
@@ -313,9 +316,9 @@ async fn with_kill_mode_process_leftovers_are_left_alone() {
     events.started().await;
     assert_eq!(events.emptied().await, ExitStatus::Code(0));
     let pid = text(&reader).trim().parse().expect("a process id");
-    // SAFETY: asks only, then ends what this test has started.
+    // SAFETY: signal 0 only checks that the process exists.
     assert_eq!(unsafe { libc::kill(pid, 0) }, 0);
-    // SAFETY: as above.
+    // SAFETY: this kills a process that the test started.
     unsafe { libc::kill(pid, libc::SIGKILL) };
 }
 
@@ -333,14 +336,14 @@ async fn who_is_left_alone_lives_on_under_later_daemons_and_the_group_goes_with_
     alone.started().await;
     alone.emptied().await;
     let job = said(&reader, 1).await.trim().parse().expect("a process id");
-    // Its main process runs, and the next keeper does not know it.
+    // This service's main process is running, but the next keeper does not know it.
     let mut lost = launch("t/lost", "exec sleep 1000", KillMode::Process);
     let lost = lost.started().await;
     let group = bed.os.client.group("t/alone", 1).expect("a control group");
 
     let next = Os::connect(library().expect("a keeper"), bed.dir.path()).await.expect("connected");
     assert!(!is_over(job) && is_over(lost));
-    // SAFETY: ends what this test has started.
+    // SAFETY: this kills a process that the test started.
     unsafe { libc::kill(job, libc::SIGKILL) };
     let gone = async {
         while group.directory().exists() {
@@ -375,14 +378,14 @@ async fn a_generation_goes_into_the_group_of_the_one_before_unless_somebody_was_
         if let pressure::Pressure::Stall { source, .. } = pressure
             && clock::now().since(begun) < Duration::from_secs(10)
         {
-            // The averages of a group that it has taken over are those of the one before.
+            // The averages of a reused cgroup still describe the previous generation.
             let expected = if same { pressure::Source::Machine } else { pressure::Source::Group };
             assert_eq!(source, expected, "{path}");
         }
         let after = bed.os.client.group(path, 2).expect("a control group");
         assert_eq!(before == after, same, "{path}: {before:?}, {after:?}");
         assert!(bed.os.owns(path, 2, pid) && !bed.os.owns(path, 1, pid), "{path}");
-        // In this order: its shell may still be at it.
+        // Read the generation's time before the total, because its shell may still be using CPU.
         let own = bed.os.usage(path, 2, pid).cpu_us.expect("it has run");
         let stat = std::fs::read_to_string(after.directory().join("cpu.stat")).expect("version 2 has it");
         let all =
@@ -392,11 +395,11 @@ async fn a_generation_goes_into_the_group_of_the_one_before_unless_somebody_was_
             bed.os.move_back();
             let group = cgroup::group_of(&pid.to_string()).expect("version 2");
             assert!(group.ends_with("/t/crash/2"), "where the first release looks: {group}");
-            // That one does not come, and the next daemon is of today.
+            // The downgrade does not happen, so the next daemon is the current version.
             let cgroups = bed.os.client.cgroups.as_ref().expect("version 2");
             let found = cgroups.groups_of(std::iter::once((path, 2)));
             assert!(found[0].directory().ends_with("t/crash/2") && !found[0].is_empty(), "{found:?}");
-            // SAFETY: ends what this test has started.
+            // SAFETY: this kills a process that the test started.
             unsafe { libc::kill(pid, libc::SIGKILL) };
         }
         bed.os.kill(path, 2);
@@ -405,7 +408,7 @@ async fn a_generation_goes_into_the_group_of_the_one_before_unless_somebody_was_
 }
 
 impl Bed {
-    /// The group of a first generation that has killed itself.
+    /// Runs a first generation that kills itself, and returns its cgroup.
     async fn killed_in(&self, path: &str, change: impl FnOnce(&mut Program)) -> cgroup::Group {
         let mut program = program(path, &["sh", "-c", "kill -9 $$"]);
         change(&mut program);
@@ -416,7 +419,7 @@ impl Bed {
     }
 }
 
-/// Writes into a file of a group, as somebody else would.
+/// Writes to a cgroup file, as another program would.
 fn set(group: &cgroup::Group, file: &str, value: &str) {
     std::fs::write(group.directory().join(file), value).expect("the kernel takes it");
 }
@@ -441,7 +444,8 @@ async fn a_service_starts_again_though_somebody_else_has_killed_or_frozen_its_gr
     }
 }
 
-/// Some kernels do that to all who come into a group whose `cgroup.kill` was used; in a frozen group it can be done on every one.
+/// Some kernels kill every process that enters a cgroup whose `cgroup.kill` was used. A frozen cgroup
+/// reproduces that on any kernel.
 #[tokio::test]
 async fn who_is_killed_before_its_first_instruction_is_started_once_more_unless_woodward_has_meant_it() {
     let bed = bed().await;
@@ -566,7 +570,7 @@ async fn signals_reach_who_they_are_meant_for() {
         });
         events.started().await;
         let mut seen = said(&reader, 1).await;
-        // Of a former generation, or of another child: nothing.
+        // A signal for another generation or another service has no effect.
         bed.os.signal("t/a", generation + 1, Role::Main, libc::SIGKILL, scope);
         bed.os.signal("t/b", generation, Role::Main, libc::SIGKILL, scope);
         bed.os.signal("t/a", generation, Role::Main, libc::SIGUSR1, scope);
@@ -605,7 +609,7 @@ async fn helpers_share_the_generation_and_what_they_leave_can_be_cleared() {
     );
     let cleared = tokio::time::timeout(crate::wait::timeout(), cleared).await;
     cleared.expect("in time").expect("called");
-    // The next generation starts where nothing is left.
+    // The next generation starts with no leftovers.
     let mut events = bed.launch(program("t/a", &["true"]), 2);
     events.started().await;
     assert_eq!(events.emptied().await, ExitStatus::Code(0));
@@ -664,10 +668,10 @@ async fn a_notice_counts_only_from_a_process_of_the_service() {
 #[tokio::test]
 async fn children_of_the_host_program_are_left_to_it() {
     let bed = bed().await;
-    // SAFETY: the child of this test, which does nothing but end.
+    // SAFETY: the child does nothing but exit.
     let pid = unsafe { libc::fork() };
     if pid == 0 {
-        // SAFETY: ends the child at once.
+        // SAFETY: `_exit` is safe to call after a fork.
         unsafe { libc::_exit(5) };
     }
     let mut events = bed.launch(program("t/a", &["true"]), 1);
@@ -736,7 +740,7 @@ async fn without_control_groups_a_notice_counts_that_comes_before_the_start_is_k
     let mut events = bed.launch_as(program("t/a", &["python3", "-c", &script]), 1, |launch| {
         launch.output = Some(Arc::new(writer));
     });
-    // This thread waits, so that nobody has read what the keeper says of the start when the notice is.
+    // Block this thread, so that the notification is read before the keeper's report of the start.
     let mut word = [0; 4];
     nix::unistd::read(&reader, &mut word).expect("a pipe");
     assert_eq!(&word, b"sent");
@@ -761,7 +765,7 @@ async fn without_control_groups_the_process_group_is_killed() {
     assert_eq!(events.emptied().await, ExitStatus::Code(3));
     let pid: i32 = text(&reader).trim().parse().expect("a process id");
     assert!(is_over(pid), "{pid} is left");
-    // Its mark and its session tell whose a process is.
+    // A process is attributed by its environment marker and its session.
     let mut events = bed.launch(program("t/a", &["sleep", "1000"]), 2);
     let next = events.started().await;
     assert!(bed.os.owns("t/a", 2, next) && !bed.os.owns("t/a", 1, next) && !bed.os.owns("t/a", 2, leader));
@@ -784,7 +788,7 @@ async fn a_keeper_thread_that_ends_leaves_the_services_of_another_with_a_tree_of
     assert_eq!(others.emptied().await, ExitStatus::Signal(libc::SIGTERM));
 }
 
-/// Its place in `/proc`.
+/// Returns the `/proc` directory of the thread that is the parent of `pid`.
 fn thread_that_started(pid: i32) -> std::path::PathBuf {
     let threads = std::fs::read_dir("/proc/self/task").expect("our own").flatten();
     let is_parent = |thread: &std::path::PathBuf| {

@@ -1,7 +1,7 @@
-//! What a generation uses, and may use: processor, memory, tasks, and for how long it was kept waiting.
+//! Reads the resource usage and the limits of a generation: CPU, memory, tasks and stall time.
 //!
-//! Read from its control group; of what that does not say, from its main process alone. Whatever neither says is `None`:
-//! a kernel without the controller, a process that has just ended.
+//! Values come from the generation's cgroup, or else from its processes. A value is `None` if neither has it,
+//! for example because the controller is missing or the process has just exited.
 
 use std::ffi::{CStr, CString};
 use std::fs;
@@ -15,38 +15,38 @@ use super::cgroup::Group;
 use super::client::Client;
 use super::slots::Child;
 
-/// What one generation uses. Limits are those of its own group.
+/// The resource usage of one generation. The limits are those of its own cgroup.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Usage {
-    /// Processor time so far, microseconds.
+    /// The CPU time used so far, in microseconds.
     pub cpu_us: Option<u64>,
-    /// Processors that it may keep busy at once.
+    /// The CPU quota, as a number of CPUs.
     pub cpu_max: Option<f64>,
-    /// Memory, bytes; with files that a generation before it in the same group has read or written and that are still cached.
+    /// The memory in use, in bytes. This includes page cache from earlier generations in the same cgroup.
     pub memory: Option<u64>,
-    /// Memory that it may take, bytes.
+    /// The memory limit, in bytes.
     pub memory_max: Option<u64>,
-    /// Processes and threads.
+    /// The number of processes and threads.
     pub tasks: Option<u64>,
-    /// So many it may have.
+    /// The limit on processes and threads.
     pub tasks_max: Option<u64>,
-    /// For how long some task of it, or of a generation before it in the same group, has waited.
+    /// The stall times, including those of earlier generations in the same cgroup.
     pub pressure: Option<Waited>,
 }
 
-/// Time that some task could have worked and had to wait, microseconds so far.
+/// The total time for which some task was stalled, in microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Waited {
-    /// For a processor.
+    /// The time spent waiting for a CPU.
     pub cpu_us: u64,
-    /// For a disk.
+    /// The time spent waiting for I/O.
     pub io_us: u64,
-    /// For memory.
+    /// The time spent waiting for memory.
     pub memory_us: u64,
 }
 
 impl Os {
-    /// What a generation uses now; `pid` is its main process.
+    /// Returns the current resource usage of a generation. `pid` is its main process.
     pub fn usage(&self, path: &str, generation: u64, pid: i32) -> Usage {
         let group = self.client.group(path, generation);
         let group = group.map(|group| of_group(group.directory(), group.home())).unwrap_or_default();
@@ -62,8 +62,10 @@ impl Os {
 }
 
 impl Client {
-    /// What of the processor time of its group is a generation's own, microseconds. `now`: what its processes say, for the first
-    /// question: no restart waits for that.
+    /// Returns a generation's share of its cgroup's total CPU time `all`, in microseconds.
+    ///
+    /// On the first call, `now` sums the time of the generation's processes to establish the baseline. That
+    /// is done here so that a restart does not have to wait for it.
     fn own_time(&self, path: &str, generation: u64, all: u64, now: impl FnOnce(&Group) -> u64) -> u64 {
         let mut table = self.lock();
         let child = table.children.get_mut(path).filter(|child| child.generation == generation);
@@ -81,24 +83,24 @@ impl Client {
     }
 }
 
-/// Attribute of a group: a generation, and what was used in it before that.
+/// The extended attribute of a cgroup that stores a generation and the CPU time that was used before it.
 const BEFORE: &CStr = c"user.woodward.used-before";
 
-/// Tells later daemons what was used in a group before this generation: its own time never falls.
+/// Stores a generation's CPU baseline for later daemons, so that its reported time never decreases.
 fn note_before(group: &Group, generation: u64, used: u64) {
     let text = format!("{generation} {used}");
     if let Ok(dir) = CString::new(group.directory().as_os_str().as_bytes()) {
-        // Linux before 5.7 has no place for it: a next daemon reckons anew.
-        // SAFETY: reads two strings that end with a zero, and so many bytes of `text`.
+        // Before Linux 5.7, cgroups have no user attributes, and the next daemon recomputes the baseline.
+        // SAFETY: the call reads two valid C strings and the bytes of `text`.
         unsafe { libc::setxattr(dir.as_ptr(), BEFORE.as_ptr(), text.as_ptr().cast(), text.len(), 0) };
     }
 }
 
-/// What an earlier daemon has noted there for this generation.
+/// Returns the CPU baseline that an earlier daemon stored for this generation.
 fn noted_before(group: &Group, generation: u64) -> Option<u64> {
     let dir = CString::new(group.directory().as_os_str().as_bytes()).ok()?;
     let mut text = [0u8; 64];
-    // SAFETY: reads two strings that end with a zero, and writes no more than there is room for.
+    // SAFETY: the call reads two valid C strings, and writes no more than the size of `text`.
     let length =
         unsafe { libc::getxattr(dir.as_ptr(), BEFORE.as_ptr(), text.as_mut_ptr().cast(), text.len()) };
     let text = std::str::from_utf8(text.get(..usize::try_from(length).ok()?)?).ok()?;
@@ -106,7 +108,7 @@ fn noted_before(group: &Group, generation: u64) -> Option<u64> {
     (of.parse() == Ok(generation)).then(|| used.parse().ok())?
 }
 
-/// `home`: where its limits are, and what is counted for them.
+/// Reads the usage of the cgroup `dir`. `limits_dir` is the cgroup that holds its limits and their counters.
 fn of_group(dir: &Path, home: &Path) -> Usage {
     let read = |name: &str| fs::read_to_string(dir.join(name)).ok();
     let limit = |name: &str| fs::read_to_string(home.join(name)).ok();
@@ -128,23 +130,23 @@ fn of_group(dir: &Path, home: &Path) -> Usage {
     }
 }
 
-/// The word behind `name ` at the begin of a line.
+/// Returns the rest of the line that starts with `name` and a space.
 fn field<'t>(text: &'t str, name: &str) -> Option<&'t str> {
     text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))
 }
 
-/// `total=` of the line `some`.
+/// Returns the `total=` value from the `some` line of a pressure file.
 fn total(text: &str) -> Option<u64> {
     field(text, "some")?.split(' ').find_map(|word| word.strip_prefix("total="))?.parse().ok()
 }
 
-/// `50000 100000` is half a processor; `max 100000` is no limit.
+/// Converts `cpu.max` to a number of CPUs: `50000 100000` is half a CPU, and `max 100000` is no limit.
 fn quota(text: &str) -> Option<f64> {
     let (quota, period) = text.trim().split_once(' ')?;
     Some(quota.parse::<f64>().ok()? / period.parse::<f64>().ok()?)
 }
 
-/// The fields of `/proc/PID/stat` behind the name, which may have anything in it.
+/// Returns the fields of `/proc/PID/stat` after the name, which may contain any bytes.
 fn stat(pid: i32) -> Option<Vec<u64>> {
     let text = fs::read(format!("/proc/{pid}/stat")).ok()?;
     let text = String::from_utf8_lossy(&text);
@@ -156,12 +158,13 @@ fn processor_time(pid: i32) -> Option<u64> {
     ticks(pid, 2)
 }
 
-/// Its own, and that of its children that have ended.
+/// Returns the CPU time of a process and of its reaped children.
 fn time_with_children(pid: i32) -> Option<u64> {
     ticks(pid, 4)
 }
 
-/// The first so many of: user, system, children's user, children's system. Microseconds.
+/// Sums the first `fields` of the user time, the system time, and the children's user and system times.
+/// Returns microseconds.
 fn ticks(pid: i32, fields: usize) -> Option<u64> {
     let ticks = stat(pid)?.get(11..11 + fields)?.iter().sum::<u64>();
     let second = nix::unistd::sysconf(nix::unistd::SysconfVar::CLK_TCK).ok()??;

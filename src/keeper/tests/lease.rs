@@ -1,6 +1,8 @@
-//! The lease of a real keeper, with a daemon that does what the test tells it: run without arguments this program is the
-//! test, as `keeper DIR ROLE` the keeper, as `daemon DIR ROLE` the daemon. The test puts lines into the file `orders`; the
-//! daemon takes them one after the other and writes what it hears into `log`.
+//! Tests the lease with a real keeper and a scripted daemon.
+//!
+//! This program plays all three roles. Without arguments it runs the tests, with `keeper DIR ROLE` it is the
+//! keeper, and with `daemon DIR ROLE` it is the daemon. A test writes commands to the file `orders`. The
+//! daemon runs them in order, and writes the keeper's reports to `log`.
 
 #![allow(clippy::disallowed_methods, reason = "a test starts programs and waits")]
 #![allow(clippy::expect_used, reason = "a test")]
@@ -57,9 +59,9 @@ fn tests(filter: Option<&str>) {
     println!("all passed");
 }
 
-// ---- the test's side ------------------------------------------------------------------------------------------------
+// ---- the tests ----
 
-/// A keeper with a daemon that is told what to do, and a control group.
+/// The test harness: a keeper with a scripted daemon, and a cgroup.
 struct LeaseBed {
     bed: Bed,
     group: PathBuf,
@@ -74,17 +76,18 @@ impl LeaseBed {
         LeaseBed { bed, group }
     }
 
-    /// Gives orders; they are carried out when this returns.
+    /// Passes commands to the daemon, and waits until it has run them.
     fn tell(&self, orders: &str) {
         let (new, place) = (self.bed.dir.join("orders.new"), self.bed.dir.join("orders"));
         fs::write(&new, orders).expect("a file");
         fs::rename(&new, &place).expect("a file");
         let taken = self.bed.dir.join(TAKEN);
-        // In this order: they go from one place to the other.
+        // Check in this order, because the file moves from the first path to the second.
         self.bed.wait("orders taken", |_| (!place.exists() && !taken.exists()).then_some(()));
     }
 
-    /// Lets the right to run end in a moment. An arming that comes after its own deadline is none: then there is more time.
+    /// Sets a deadline that expires soon. If the request arrives after its own deadline, it is retried with a
+    /// longer one.
     fn arm_briefly(&self, term: u64, number: u64) {
         let is_answer = |line: &&String| line.starts_with("lease ");
         for left in [200, 2000, 20_000] {
@@ -100,14 +103,14 @@ impl LeaseBed {
         panic!("every arming came too late");
     }
 
-    /// Waits for a line that begins with the first and has the second in it.
+    /// Waits for a log line that starts with `start` and contains `with`.
     fn line(&self, start: &str, with: &str) -> String {
         self.bed.wait(&format!("{start}...{with}"), |lines| {
             lines.iter().find(|l| l.starts_with(start) && l.contains(with)).cloned()
         })
     }
 
-    /// The process of this slot.
+    /// Waits until the process in this slot is running, and returns its PID.
     fn pid(&self, slot: u32) -> i32 {
         let line = self.line(&format!("entry {slot} "), "Running");
         line.rsplit(' ').next().and_then(|pid| pid.parse().ok()).expect("a process id")
@@ -147,14 +150,14 @@ impl Drop for LeaseBed {
     }
 }
 
-/// Where control groups of version 2 can be made.
+/// Returns the mount point of the cgroup v2 hierarchy.
 fn hierarchy() -> PathBuf {
     let mounts = fs::read_to_string("/proc/self/mountinfo").expect("mounts");
     let line = mounts.lines().find(|line| line.contains(" - cgroup2 ")).expect("control groups, version 2");
     line.split(' ').nth(4).expect("a place").into()
 }
 
-/// Orders that are being carried out.
+/// The file that holds the commands while the daemon runs them.
 const TAKEN: &str = "orders.taken";
 
 const STAYS: &str = "trap '' TERM HUP; (setsid sleep 1000 &); while :; do sleep 1000; done";
@@ -168,7 +171,7 @@ fn past_the_deadline_everything_bound_is_killed_and_no_late_arming_counts() {
     it.arm_briefly(1, 2);
     let fired = it.line("lease 1 ", "over");
     it.wait_until("an empty group", || it.processes().is_empty());
-    // Told before the end of what was killed.
+    // The expiry is reported before the exits of the killed processes.
     let lines = it.bed.lines();
     let at = |what: &str| lines.iter().position(|l| l.contains(what));
     it.bed.line("entry 0 1 Ended(Signal(9))");
@@ -185,7 +188,7 @@ fn nothing_is_started_without_a_right() {
     it.line("entry 0 1 ", "Failed { step: 13");
     it.tell("begin 1 60000\nbind db 1\nack 0 1\nspawn 0 2");
     it.line("entry 0 2 ", "Failed { step: 13");
-    // Of another group whose name only begins alike.
+    // This service is in another group, whose name only starts with `db`.
     it.tell("arm 1 1 50000\nsh 1 dbx/s exec sleep 1000\nspawn 1 1");
     it.line("entry 1 1 ", "Failed { step: 13");
     it.tell("arm 1 2 60001\narm 1 3 0\narm 2 4 5000\nack 0 2\nspawn 0 3");
@@ -193,7 +196,7 @@ fn nothing_is_started_without_a_right() {
     let lines = it.bed.lines();
     let last = lines.iter().rev().find(|l| l.starts_with("lease ")).expect("a state");
     assert!(last.contains("armed=1 "), "too far ahead, not later than now, of another term: {last}");
-    // A service of no group needs no right.
+    // A service that is not in a failover group needs no lease.
     it.tell("free 2 other/s exec sleep 1000\nspawn 2 1");
     it.pid(2);
 }
@@ -211,7 +214,7 @@ fn a_term_ends_by_word_and_by_the_next_one_and_never_comes_back() {
     it.line("entry 0 2 ", "Failed { step: 13");
     it.tell("bind db 3\nack 0 2\nspawn 0 3");
     it.line("entry 0 3 ", "Running");
-    // The next one ends it.
+    // Beginning the next term ends the current one.
     it.tell("begin 4 60000");
     it.line("lease 4 ", "stands");
     it.line("entry 0 3 ", "Ended(Signal(9))");
@@ -232,7 +235,7 @@ fn a_new_daemon_finds_what_is_held_and_goes_on_with_it() {
     it.tell("arm 5 10 50000");
     it.line("lease 5 ", "armed=10 ");
     assert!(is_there(service));
-    // The daemon ends again, and this time none comes in time: one that hangs is none.
+    // This time the daemon hangs, so the lease is not renewed in time.
     it.arm_briefly(5, 11);
     it.tell("hang");
     it.wait_until("its end", || !is_there(service));
@@ -249,14 +252,15 @@ fn a_daemon_that_is_stopped_ends_the_right_to_run() {
     kill(daemon, libc::SIGSTOP);
     it.wait_until("its end", || !is_there(service) && it.processes().is_empty());
     kill(daemon, libc::SIGCONT);
-    // It says so itself, or the next one finds it: who is stopped for long is replaced.
+    // Either this daemon logs the expiry, or its successor does. A daemon that stays stopped for long is
+    // replaced.
     let is_over = |line: &String| line.contains("lease 1 ") && line.contains("over");
     it.bed.wait("the end of the lease", |lines| lines.iter().any(is_over).then_some(()));
 }
 
 fn what_forks_away_again_and_again_is_killed_at_the_deadline() {
     let it = LeaseBed::new("forks");
-    // Thirty that are replaced by a child of theirs all the time, in sessions of their own.
+    // Ten processes keep replacing themselves with a child in a new session.
     let runner = "r() { setsid sh -c \"$1\" r \"$1\" & exit; }; trap '' TERM; sleep 0.01; r \"$1\"";
     let script =
         format!("for i in 1 2 3 4 5 6 7 8 9 10; do sh -c '{runner}' r '{runner}' & done; sleep 1000")
@@ -355,7 +359,7 @@ fn a_wall_clock_set_forward_brings_the_deadline_nearer_and_back_does_nothing() {
     assert!(is_there(service));
     set(0);
     it.tell("ask");
-    // Whoever asks why is told that it was the clock.
+    // The report names the clock jump as the cause.
     it.line("lease 1 ", "over ahead=");
     it.wait_until("its end", || !is_there(service));
 }
@@ -385,7 +389,7 @@ fn a_watchdog_is_fed_as_long_as_nothing_runs_without_a_right() {
     it.tell("end 1");
     it.line("lease 1 ", "over");
     fed();
-    // It is looked after (four times a second), and gets nothing: something is still alive.
+    // A feed is due four times a second, but is skipped because the group still has processes.
     std::thread::sleep(std::time::Duration::from_millis(900));
     assert_eq!(fed(), []);
     fs::write(&events, "populated 0\n").expect("a file");
@@ -397,7 +401,7 @@ fn a_watchdog_is_fed_as_long_as_nothing_runs_without_a_right() {
 fn the_keeper_goes_before_others_while_something_is_bound_and_no_child_does() {
     let it = LeaseBed::new("means");
     let keeper = it.bed.keeper.id() as i32;
-    // SAFETY: asks only.
+    // SAFETY: the call takes no pointers.
     let policy = |pid: i32| unsafe { libc::sched_getscheduler(pid) };
     let locked = |pid: i32| {
         let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
@@ -447,7 +451,8 @@ fn state(standing: &Standing) -> String {
 }
 
 fn daemon(dir: &Path) {
-    // SAFETY: the keeper has left it there; made to block, for what is there is asked before.
+    // SAFETY: the keeper passed this descriptor, and nothing else owns it. It can block because the loop
+    // polls it first.
     let channel = unsafe {
         libc::fcntl(woodward_keeper::CHANNEL, libc::F_SETFL, 0);
         OwnedFd::from_raw_fd(woodward_keeper::CHANNEL)
@@ -463,7 +468,7 @@ fn daemon(dir: &Path) {
             _ => {}
         }
     }
-    // Those for which the one before was killed are not carried out again.
+    // Do not repeat the commands that got the previous daemon killed.
     let (orders, taken) = (dir.join("orders"), dir.join(TAKEN));
     let _ = fs::remove_file(&taken);
     daemon.log(&format!("ready {}", std::process::id()));
@@ -491,7 +496,7 @@ fn daemon(dir: &Path) {
                 std::process::exit(0);
             }
             if hangs {
-                // SAFETY: waits.
+                // SAFETY: the call takes no arguments.
                 unsafe { libc::pause() };
             }
         }
@@ -503,7 +508,7 @@ fn open(path: &Path, write: bool) -> OwnedFd {
 }
 
 fn group() -> PathBuf {
-    // The test is the keeper's parent; the group has its number in its name.
+    // The cgroup has the same suffix as the state directory: the test's PID and name.
     let dir = std::env::args().nth(2).expect("a directory");
     let name = dir.rsplit("woodward-keeper-").next().expect("a name").to_owned();
     hierarchy().join(format!("guard-{name}")).join("db")
@@ -544,11 +549,11 @@ fn obey(daemon: &Daemon, line: &str) {
             // SAFETY: writes to `t`.
             unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &mut t) };
             let deadline = t.tv_sec as u64 * 1000 + t.tv_nsec as u64 / 1_000_000 + number(3);
-            // One that is too far ahead stays so, however long the message takes.
+            // Add a margin, so that a deadline that is too far away still is when the message arrives.
             let deadline = if number(3) > 60_000 { deadline + 30_000 } else { deadline };
             daemon.order(&Order::Arm { term: number(1), number: number(2), deadline }, &[]);
         }
-        // Something refused is answered with how it stands.
+        // The keeper answers even a refused request with the lease status.
         "ask" => daemon.order(&Order::Begin { term: 1, hold: 60_000 }, &[]),
         "unbind" => daemon.order(&Order::Unbind { group: words[1].as_bytes() }, &[]),
         "end" => daemon.order(&Order::EndTerm { term: number(1) }, &[]),
@@ -569,7 +574,8 @@ fn obey(daemon: &Daemon, line: &str) {
         }
         "spawn" => {
             let (slot, generation) = (number(1) as u32, number(2));
-            // A group that was killed is none to start in: the kernel would kill that too.
+            // Use a new cgroup, because the kernel may kill a process that starts in one that was killed
+            // before.
             let directory = group().join(format!("{slot}-{generation}"));
             fs::create_dir(&directory).expect("a control group");
             let directory = open(&directory, false);
@@ -583,7 +589,7 @@ fn obey(daemon: &Daemon, line: &str) {
         "ack" => daemon.order(&Order::Ack { slot: number(1) as u32, generation: number(2) }, &[]),
         "raw" => {
             let mut bytes = vec![1u8, 0, 0, 0, 0, 0, 0, 0];
-            // A group without a name.
+            // This is a `Bind` request with an empty group name.
             let length = 24u16.to_ne_bytes();
             bytes.extend([length[0], length[1], 17, 0, 0, 0, 0, 0]);
             bytes.extend([0u8; 16]);

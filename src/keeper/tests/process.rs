@@ -1,8 +1,8 @@
-//! The keeper as a process, with a daemon that dies, hangs and talks nonsense. This program is all of them:
-//! run without arguments it is the test, as `keeper DIR ROLE` the keeper of a daemon, as `daemon DIR ROLE`
-//! that daemon.
+//! Tests the keeper process with a fake daemon that dies, hangs and sends invalid messages.
 //!
-//! Daemons write what they learn into the file `log`, one line each; the test waits for lines.
+//! This program plays all three roles. Without arguments it runs the tests, with `keeper DIR ROLE` it is the
+//! keeper, and with `daemon DIR ROLE` it is the daemon. Daemons write their observations to the file `log`,
+//! one per line, and the tests wait for those lines.
 
 #![allow(clippy::disallowed_methods, reason = "a test starts programs and waits")]
 #![allow(clippy::expect_used, reason = "a test")]
@@ -34,30 +34,30 @@ fn main() {
 fn tests(filter: Option<&str>) {
     let tests: [(&str, fn()); 12] = [
         (
-            "a_killed_daemon_loses_no_end_and_doubles_no_start",
+            "killing_the_daemon_loses_no_exit_and_duplicates_no_start",
             a_killed_daemon_loses_no_end_and_doubles_no_start,
         ),
         ("an_exec_that_hangs_delays_nothing_else", an_exec_that_hangs_delays_nothing_else),
-        ("a_daemon_that_talks_nonsense_is_replaced", a_daemon_that_talks_nonsense_is_replaced),
+        ("a_daemon_that_sends_invalid_messages_is_restarted", a_daemon_that_talks_nonsense_is_replaced),
         ("a_daemon_that_hangs_is_replaced", a_daemon_that_hangs_is_replaced),
         ("orphans_are_reaped_and_counted", orphans_are_reaped_and_counted),
-        ("a_second_keeper_is_told_who_is_first", a_second_keeper_is_told_who_is_first),
-        ("the_last_word_of_the_daemon_is_the_exit_code", the_last_word_of_the_daemon_is_the_exit_code),
+        ("a_second_keeper_reports_the_pid_of_the_first", a_second_keeper_is_told_who_is_first),
+        ("the_keeper_exits_with_the_code_that_the_daemon_requests", the_last_word_of_the_daemon_is_the_exit_code),
         (
-            "asked_to_stop_without_a_daemon_the_keeper_stops_all",
+            "without_a_daemon_the_keeper_stops_the_services_on_sigterm",
             asked_to_stop_without_a_daemon_the_keeper_stops_all,
         ),
-        ("log_pipes_are_emptied_while_the_daemon_is_away", log_pipes_are_emptied_while_the_daemon_is_away),
+        ("log_pipes_are_drained_while_the_daemon_is_down", log_pipes_are_emptied_while_the_daemon_is_away),
         (
-            "a_signal_that_no_daemon_was_there_for_is_told_to_the_next",
+            "a_signal_received_between_daemons_goes_to_the_next_one",
             a_signal_that_no_daemon_was_there_for_is_told_to_the_next,
         ),
         (
-            "a_signal_that_a_daemon_has_not_read_of_is_told_to_the_next",
+            "an_unread_signal_is_forwarded_again_to_the_next_daemon",
             a_signal_that_a_daemon_has_not_read_of_is_told_to_the_next,
         ),
         (
-            "whom_a_helper_has_started_ends_with_it_at_the_next_keeper",
+            "the_next_keeper_kills_a_helper_and_its_children",
             whom_a_helper_has_started_ends_with_it_at_the_next_keeper,
         ),
     ];
@@ -68,7 +68,7 @@ fn tests(filter: Option<&str>) {
     println!("all passed");
 }
 
-// ---- the test's side ------------------------------------------------------------------------------------------------
+// ---- the tests ----
 
 fn a_killed_daemon_loses_no_end_and_doubles_no_start() {
     let bed = Bed::new("storm");
@@ -80,14 +80,14 @@ fn a_killed_daemon_loses_no_end_and_doubles_no_start() {
             let pid = lines.iter().rev().find_map(|l| l.strip_prefix("ready "))?;
             (pid != last).then(|| pid.to_owned())
         });
-        // From the first microsecond to well in the middle.
+        // Vary the moment of the kill, from right after startup to well into the daemon's work.
         pause = (pause * 7 + 3) % 41;
         std::thread::sleep(Duration::from_millis(pause));
         kill(pid.parse().expect("a process id"), libc::SIGKILL);
         last = pid;
         killed += 1;
     }
-    // On a busy machine some daemons die before they have started anything; the last one makes up for them.
+    // On a busy machine some daemons die before they start anything, so let the last one catch up.
     let runs = || fs::read_to_string(bed.dir.join("runs")).unwrap_or_default();
     bed.wait("many starts", |_| (runs().lines().count() > 200).then_some(()));
     fs::write(bed.dir.join("enough"), "").expect("a file");
@@ -131,7 +131,7 @@ fn an_exec_that_hangs_delays_nothing_else() {
         panic!("this test needs the right to hold an exec (CAP_SYS_ADMIN)");
     }
     bed.line("asked to hang");
-    // Many others start and end while the first has not executed its program yet.
+    // Many other services start and exit while the first one hangs in exec.
     bed.line("200 ended while one hangs");
     bed.line("then it ran");
 }
@@ -151,7 +151,7 @@ fn a_daemon_that_hangs_is_replaced() {
     let bed = Bed::new("silent");
     let first = bed.line("ready ");
     bed.signal(libc::SIGHUP);
-    // Asked nothing it may be silent; SIGHUP is told but not asked. An end that is not acknowledged is.
+    // Forwarding SIGHUP does not start the hang timer. The unread output in the log pipe does.
     bed.wait("a second daemon", |lines| {
         lines.iter().find(|l| l.starts_with("ready ") && !l.ends_with(&first)).map(drop)
     });
@@ -160,7 +160,7 @@ fn a_daemon_that_hangs_is_replaced() {
 fn orphans_are_reaped_and_counted() {
     let bed = Bed::new("orphans");
     bed.wait("three orphans", |lines| lines.iter().any(|l| l == "orphans 3").then_some(()));
-    // The one that has left them behind may have ended last.
+    // The orphans' parent may have exited last, so wait until it is reaped too.
     let is_zombie = |pid: &i32| !is_there(*pid);
     bed.wait("no zombie", |_| (!children(bed.keeper.id()).iter().any(is_zombie)).then_some(()));
 }
@@ -201,7 +201,7 @@ fn log_pipes_are_emptied_while_the_daemon_is_away() {
     let first: i32 = bed.line("ready ").parse().expect("a process id");
     bed.line("service ");
     kill(first, libc::SIGKILL);
-    // More than a pipe holds: the writer gets through because somebody reads.
+    // The service writes more than a pipe holds, so it finishes only if the keeper reads.
     let length = || fs::metadata(bed.dir.join("segment")).map_or(0, |m| m.len());
     bed.wait("a segment", |_| (length() == 64 + 2_000_000).then_some(()));
     let bytes = fs::read(bed.dir.join("segment")).expect("a segment");
@@ -210,7 +210,7 @@ fn log_pipes_are_emptied_while_the_daemon_is_away() {
 
 fn a_signal_that_no_daemon_was_there_for_is_told_to_the_next() {
     let bed = Bed::new("fleeting");
-    // Behind the fourth there is a second without any.
+    // After the fourth daemon exits, the backoff leaves one second without a daemon.
     let fourth = bed.wait("four daemons", |lines| {
         lines.iter().filter_map(|line| line.strip_prefix("ready ")).nth(3).map(str::to_owned)
     });
@@ -225,7 +225,7 @@ fn a_signal_that_a_daemon_has_not_read_of_is_told_to_the_next() {
     let first = bed.line("ready ").parse().expect("a process id");
     kill(first, libc::SIGSTOP);
     bed.signal(libc::SIGHUP);
-    // The keeper has taken it and sleeps again: it has told of it.
+    // Once the keeper has read the signal and is asleep again, it has forwarded the signal.
     let status = || fs::read_to_string(format!("/proc/{}/status", bed.keeper.id())).expect("it lives");
     bed.wait("the signal to be told of", |_| {
         let status = status();
@@ -253,7 +253,7 @@ fn whom_a_helper_has_started_ends_with_it_at_the_next_keeper() {
 const SERVICES: u32 = 12;
 
 fn daemon(dir: &Path, role: &str) {
-    // SAFETY: the keeper has left it there; made to block, for this daemon has nothing else to do.
+    // SAFETY: the keeper passed this descriptor, and nothing else owns it.
     let channel = unsafe {
         libc::fcntl(woodward_keeper::CHANNEL, libc::F_SETFL, 0);
         OwnedFd::from_raw_fd(woodward_keeper::CHANNEL)
@@ -279,7 +279,7 @@ fn daemon(dir: &Path, role: &str) {
             daemon.define(0, "s", "/bin/sleep", &["1000"]);
             daemon.spawn(0, 1, "");
             daemon.log(&format!("service {}", daemon.started(0)));
-            // A service that has ended before has left somebody alone in a session of its own.
+            // This service exits first, and leaves a process running in its own session.
             daemon.define(1, "t/j", "/bin/sh", &["-c", "setsid sleep 1000 & echo left $! >> $LOG"]);
             daemon.spawn(1, 1, &format!("{MARK}=t/j#1\0LOG={}\0", dir.join("log").display()));
             while !fs::read_to_string(dir.join("log")).is_ok_and(|log| log.contains("left ")) {
@@ -310,11 +310,11 @@ fn daemon(dir: &Path, role: &str) {
     }
 }
 
-/// Services that end at once are started again at once; every start and end is written down before the keeper
-/// is told.
+/// Restarts short-lived services as fast as possible. Each start and exit is written to the file `journal`
+/// before the request goes to the keeper.
 fn storm(daemon: &Daemon, found: &[Heard]) {
     let journal = fs::read_to_string(daemon.dir.join("journal")).unwrap_or_default();
-    // Only whole lines: this daemon may have been killed while it wrote.
+    // Use only complete lines, because the previous daemon may have been killed during a write.
     let ended: Vec<&str> = journal.split_inclusive('\n').filter_map(|l| l.strip_suffix('\n')).collect();
     let mut last = [0u64; SERVICES as usize];
     let mut intents = [0u64; SERVICES as usize];
@@ -337,7 +337,7 @@ fn storm(daemon: &Daemon, found: &[Heard]) {
         let runs = daemon.dir.join("runs");
         daemon.spawn(service, generation, &format!("S={service}\0G={generation}\0RUNS={}\0", runs.display()));
     };
-    // False: known already; what was told in the snapshot may be told once more.
+    // Returns false if the exit was already recorded. An exit in the snapshot may be reported again.
     let end = |last: &mut [u64; SERVICES as usize], service: usize, generation: u64, code: i32| {
         let news = generation > last[service];
         if news {
@@ -369,7 +369,7 @@ fn storm(daemon: &Daemon, found: &[Heard]) {
         if live[place] {
             running += 1;
         } else {
-            // An intent without an end, and nothing of it there: the same generation again.
+            // If a start was recorded but never happened, use the same generation again.
             start(service, intents[place].max(last[place] + 1));
             running += 1;
         }
@@ -397,7 +397,7 @@ fn storm(daemon: &Daemon, found: &[Heard]) {
     daemon.order(&Order::Exit { code: 0 }, &[]);
 }
 
-/// Holds the exec of one program by a fanotify permission event, and starts others meanwhile.
+/// Blocks the exec of one program with a fanotify permission event, and starts other programs meanwhile.
 fn hang(daemon: &Daemon) {
     let program = daemon.dir.join("held");
     fs::copy("/bin/true", &program).expect("a program");
@@ -409,7 +409,7 @@ fn hang(daemon: &Daemon) {
     daemon.define(0, "held", program.to_str().expect("a path"), &[]);
     daemon.define(1, "other", "/bin/true", &[]);
     daemon.spawn(0, 1, "");
-    // The event: 24 bytes, in it a descriptor. No answer yet.
+    // The event is 24 bytes long and contains a descriptor. Do not answer it yet.
     let mut event = [0u8; 24];
     events.read_exact(&mut event).expect("an event");
     daemon.log("asked to hang");
@@ -435,7 +435,7 @@ fn hang(daemon: &Daemon) {
     daemon.wait();
 }
 
-/// Every kind of malformed message, a different one each time this daemon is started.
+/// Sends a different kind of invalid message each time the daemon is started.
 fn nonsense(daemon: &Daemon, empty: bool) {
     if empty {
         daemon.define(0, "s", "/bin/sleep", &["1000"]);
@@ -449,14 +449,14 @@ fn nonsense(daemon: &Daemon, empty: bool) {
     match turn % 8 {
         0 => return daemon.send(&[9; 64], &[]),
         1 => return daemon.send(&[1, 0, 0, 0, 0, 0, 0, 0, 200, 0, 1, 0], &[]),
-        // Descriptors too few, and too many.
+        // Send too few descriptors, and then too many.
         2 => message.order(&Order::Cgroup),
         3 => {
             message.order(&Order::Pong);
             daemon.send(message.bytes(), &[&image]);
             daemon.wait();
         }
-        // A name in the place of another, and a slot that was never defined.
+        // Define a slot that has another name, and then start a slot that was never defined.
         4 => {
             message.order(&Order::Define { slot: 0, name: b"t", image: 8, output: false });
             daemon.send(message.bytes(), &[&image]);
@@ -467,7 +467,7 @@ fn nonsense(daemon: &Daemon, empty: bool) {
             message.order(&Order::Spawn { slot: 77, generation: 1, cgroup: false, targets, additions: b"" });
         }
         6 => message.order(&Order::Forget { slot: 1 << 30 }),
-        // An image that is none: no malformed message, a failed start.
+        // An invalid image is not a protocol error. It only makes the start fail.
         _ => {
             daemon.order(&Order::Define { slot: 9, name: b"bad", image: 8, output: false }, &[&image]);
             daemon.spawn(9, 1, "");
@@ -488,7 +488,7 @@ fn nonsense(daemon: &Daemon, empty: bool) {
     daemon.wait();
 }
 
-/// Does not answer a question.
+/// Leaves output in a log pipe, and never answers the keeper's ping.
 fn silent(daemon: &Daemon, empty: bool) {
     if !empty {
         daemon.wait();
@@ -501,7 +501,7 @@ fn silent(daemon: &Daemon, empty: bool) {
     std::thread::sleep(Duration::from_secs(3600));
 }
 
-/// Four end at once; the fifth writes down what it is told.
+/// The first four daemons exit immediately. The fifth logs the signals that it receives.
 fn fleeting(daemon: &Daemon) {
     let log = fs::read_to_string(daemon.dir.join("log")).unwrap_or_default();
     if log.lines().filter(|line| line.starts_with("ready ")).count() < 5 {
@@ -510,7 +510,7 @@ fn fleeting(daemon: &Daemon) {
     listen(daemon);
 }
 
-/// Writes down what it is told.
+/// Logs the signals that the keeper forwards, and answers pings.
 fn listen(daemon: &Daemon) {
     loop {
         for heard in daemon.hear() {
@@ -523,7 +523,7 @@ fn listen(daemon: &Daemon) {
     }
 }
 
-/// Three grandchildren lose their parent.
+/// Starts a service that leaves three orphans, and logs the keeper's count.
 fn orphans(daemon: &Daemon) {
     daemon.define(0, "s", "/bin/sh", &["-c", "for i in 1 2 3; do (setsid sleep 0.1 &) ; done; exit 0"]);
     daemon.spawn(0, 1, "");
@@ -539,7 +539,7 @@ fn orphans(daemon: &Daemon) {
 fn log_files(daemon: &Daemon) -> (OwnedFd, OwnedFd) {
     let fifo = daemon.dir.join("fifo");
     let path = CString::new(fifo.to_str().expect("a path")).expect("no zero byte");
-    // SAFETY: plain call.
+    // SAFETY: the path is a valid C string.
     unsafe { libc::mkfifo(path.as_ptr(), 0o600) };
     let fifo = File::options().read(true).write(true).open(fifo).expect("a fifo");
     let mut segment = File::options()
@@ -553,7 +553,7 @@ fn log_files(daemon: &Daemon) -> (OwnedFd, OwnedFd) {
     (fifo.into(), segment.into())
 }
 
-/// A service that writes two megabytes as soon as the daemon is dead.
+/// Starts a service that writes two megabytes as soon as the daemon has died.
 fn logs(daemon: &Daemon, empty: bool) {
     if !empty {
         std::process::exit(1);

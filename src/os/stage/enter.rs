@@ -1,4 +1,4 @@
-//! The stage itself: one thread, in the process that becomes the service.
+//! The stage's entry point. It runs single-threaded, in the process that becomes the service.
 
 use std::convert::Infallible;
 use std::ffi::{CString, OsString};
@@ -13,11 +13,11 @@ use woodward_keeper::image::Step;
 
 use super::{Settings, Stop, Verdict, check, isolate, mounts, read_only, rights, seccomp};
 
-/// Nobody sees it but who starts the stage by hand.
+/// The exit code after a failure. Only an operator who runs the stage manually sees it.
 const FAILED: u8 = 126;
 
-/// `stage EXE SOCKET FILE ARGS`: does what the settings at the descriptor SOCKET say and executes FILE. Returns if
-/// something of that fails, which it has told the daemon then.
+/// Runs `stage EXE SOCKET FILE ARGS`: applies the settings that it reads from descriptor `SOCKET`, and
+/// executes `FILE`. Returns only on failure, after reporting it to the daemon.
 pub fn enter(args: impl Iterator<Item = OsString>) -> ExitCode {
     let args: Vec<OsString> = args.collect();
     let number = |at: usize| args.get(at).and_then(|arg| arg.to_str()?.parse::<i32>().ok());
@@ -25,7 +25,7 @@ pub fn enter(args: impl Iterator<Item = OsString>) -> ExitCode {
         let _ = writeln!(std::io::stderr(), "error: this command is for woodward's internal use");
         return ExitCode::from(FAILED);
     };
-    // SAFETY: the daemon has put both there for us, and nothing else in this program knows of them.
+    // SAFETY: the daemon passed both descriptors for the stage, and nothing else owns them.
     let mut daemon = unsafe {
         libc::close(exe);
         libc::fcntl(socket, libc::F_SETFD, libc::FD_CLOEXEC);
@@ -39,14 +39,14 @@ pub fn enter(args: impl Iterator<Item = OsString>) -> ExitCode {
 fn tell(daemon: &mut UnixStream, verdict: &Verdict) {
     let mut line = serde_json::to_vec(verdict).unwrap_or_default();
     line.push(b'\n');
-    // There is nobody else to tell.
+    // If this fails, there is nowhere else to report it.
     let _ = daemon.write_all(&line);
 }
 
 fn go(daemon: &mut UnixStream, args: impl Iterator<Item = OsString>) -> Result<Infallible, Stop> {
     let settings = read(daemon).map_err(Stop::own("stage"))?;
     if let Some(errors) = settings.errors {
-        // SAFETY: plain calls; the daemon has put it there for this, and nothing else knows of it.
+        // SAFETY: the daemon passed this descriptor for this purpose, and nothing else owns it.
         let moved = unsafe {
             let moved = libc::dup2(errors, libc::STDERR_FILENO);
             libc::close(errors);
@@ -57,7 +57,7 @@ fn go(daemon: &mut UnixStream, args: impl Iterator<Item = OsString>) -> Result<I
     for group in &settings.groups_of_v1 {
         fs::write(group, "0").map_err(Stop::own(format!("cgroup {}", group.display())))?;
     }
-    // SAFETY: plain call.
+    // SAFETY: the call takes no arguments.
     let keeper = unsafe { libc::getppid() };
     if settings.isolate {
         isolate::enter()?;
@@ -75,12 +75,12 @@ fn go(daemon: &mut UnixStream, args: impl Iterator<Item = OsString>) -> Result<I
         check(unsafe { libc::setrlimit(resource as _, &limit) }).map_err(Stop::at(Step::Limits))?;
     }
     if let Some(umask) = settings.umask {
-        // SAFETY: plain call.
+        // SAFETY: the call takes no pointers.
         unsafe { libc::umask(umask) };
     }
     rights::take(&settings)?;
     if settings.bound && !settings.isolate {
-        // SAFETY: plain calls.
+        // SAFETY: the calls take no pointers.
         let parent = unsafe {
             libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL);
             libc::getppid()
@@ -91,7 +91,8 @@ fn go(daemon: &mut UnixStream, args: impl Iterator<Item = OsString>) -> Result<I
     }
     match (&settings.directory, &settings.mounts) {
         (Some(directory), _) => std::env::set_current_dir(directory).map_err(Stop::at(Step::Directory))?,
-        // The directory we are in is that of the other mounts: through it everything could be written.
+        // Enter the working directory again. The current one refers to the old mounts, through which
+        // everything would be writable.
         (None, Some(_)) => {
             let stays = here.is_some_and(|here| std::env::set_current_dir(here).is_ok());
             if !stays {
@@ -101,7 +102,7 @@ fn go(daemon: &mut UnixStream, args: impl Iterator<Item = OsString>) -> Result<I
         (None, None) => {}
     }
     if settings.no_new_privileges || !settings.read_only.is_empty() {
-        // SAFETY: plain call.
+        // SAFETY: the call takes no pointers.
         check(unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) })
             .map_err(Stop::own("no_new_privileges"))?;
     }
@@ -114,13 +115,13 @@ fn go(daemon: &mut UnixStream, args: impl Iterator<Item = OsString>) -> Result<I
     let mut pointers: Vec<*const libc::c_char> = arguments.iter().map(|arg| arg.as_ptr()).collect();
     pointers.push(std::ptr::null());
     tell(daemon, &Verdict::Leaving);
-    // Last: it may forbid what was done before.
+    // Install the filter last, because it blocks calls that earlier steps need.
     if settings.seccomp {
         seccomp::forbid()?;
     }
-    // SAFETY: plain calls; the strings live until the exec, the environment is this process's own, with one thread.
+    // SAFETY: the strings stay valid until the exec, and no other thread can change the environment.
     let error = unsafe {
-        // Rust ignores SIGPIPE; a service shall find what every other one finds.
+        // Rust ignores SIGPIPE. Restore the default that every other service gets.
         libc::signal(libc::SIGPIPE, libc::SIG_DFL);
         woodward_keeper::first::unblock();
         libc::execve(file.as_ptr(), pointers.as_ptr(), environ);

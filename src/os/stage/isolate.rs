@@ -1,40 +1,46 @@
-//! `isolate = "pid"`: a service whose every descendant dies with the keeper, wherever it has gone.
+//! Implements `isolate = "pid"`: the service runs in a PID namespace, so that all its descendants die with
+//! the keeper.
 //!
 //! ```text
-//! keeper ─► warden (the keeper's child) ─► init (1 of the namespace) ─► the service (2)
-//!    └ death ──► kills ────────────────────► kills ───────────────────► and with it everything there is
+//! keeper ─► warden (the keeper's child) ─► init (PID 1 of the namespace) ─► the service (PID 2)
+//!    └ dies ──► is killed ────────────────► is killed ─────────────────────► the whole namespace is killed
 //! ```
 //!
-//! The kernel kills a child when its parent dies, if asked to, and everything in a process namespace when the first
-//! process of it dies. A service cannot be that first process itself: it would not be ended by a signal it has no handler
-//! for. So there are two processes above it, asleep, which pass signals down and the end up: the warden ends as the service
-//! has, by the same code or signal.
+//! The kernel can kill a child when its parent dies, and it kills a whole PID namespace when its PID 1 dies.
+//! The service cannot be PID 1 itself, because it would ignore every signal that it has no handler for. So
+//! two wrapper processes sit above it. They forward signals down and the exit status up: the *warden* exits
+//! with the same code or signal as the service.
 //!
-//! What is different inside: the service's number is not the one that woodward shows, `/proc` shows the namespace alone,
-//! and when the service has ended nothing of it lives on. SIGSTOP and SIGKILL reach the warden only: the one stops nothing
-//! below it, the other kills all.
+//! An isolated service differs from others in these ways:
+//!
+//! * Its PID is not the one that woodward shows, and `/proc` shows only its namespace.
+//! * No process survives the exit of its main process.
+//! * SIGSTOP and SIGKILL reach only the warden. SIGSTOP does not stop the service, and SIGKILL kills
+//!   everything.
 
 use std::os::fd::RawFd;
 
 use super::{Stop, check};
 use crate::os::process_tree::of_process;
 
-/// The name of the two above the service, by which they are left out when all of a generation are sent a signal.
+/// The process name of the two wrappers. They are skipped when a signal is sent to all processes of a
+/// generation.
 const NAME: &std::ffi::CStr = c"woodward-warden";
 
-/// What the warden sends down.
+/// Returns the real-time signal that carries a forwarded signal's number from the warden to the init.
 fn passed_on() -> i32 {
     libc::SIGRTMAX()
 }
 
-/// Comes back in the process that is to become the service; of the two others one has started the other. There is one
-/// thread.
+/// Creates the namespace and forks twice. Returns only in the process that becomes the service; the other two
+/// become the warden and the init. The process must have only one thread.
 pub(super) fn enter() -> Result<(), Stop> {
     let wrong = || Stop::own("isolate");
-    // SAFETY: plain calls; the strings are C strings. There is one thread, so a fork copies a process that can go on.
+    // SAFETY: the strings are valid C strings. There is only one thread, so each forked child's state is
+    // consistent.
     unsafe {
-        // What the two wait for must be blocked from the first child on: the kernel drops the end of a child where nobody
-        // has a handler for it.
+        // Block all signals before the first fork. The kernel discards SIGCHLD unless it is blocked or
+        // handled.
         let (mut all, mut before): (libc::sigset_t, libc::sigset_t) =
             (std::mem::zeroed(), std::mem::zeroed());
         libc::sigfillset(&mut all);
@@ -54,7 +60,7 @@ pub(super) fn enter() -> Result<(), Stop> {
         let mut poll = libc::pollfd { fd: tell, events: 0, revents: 0 };
         libc::close(end);
         if libc::poll(&mut poll, 1, 0) != 0 {
-            // The warden had died before that.
+            // The warden died before the `prctl` call.
             libc::_exit(1);
         }
         let flags = libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;
@@ -70,11 +76,11 @@ pub(super) fn enter() -> Result<(), Stop> {
     Ok(())
 }
 
-/// The warden: passes signals down, ends as the service has.
+/// Runs the warden, which forwards signals to the init and exits in the same way as the service.
 fn watch(init: i32, end: RawFd) -> ! {
     settle(end);
     loop {
-        // SAFETY: as for `wait_for_signal`; the numbers are those of a child that is not reaped.
+        // SAFETY: all signals are blocked. `init` is an unreaped child, so its PID is valid.
         unsafe {
             let info = wait_for_signal();
             if info.si_signo != libc::SIGCHLD {
@@ -84,7 +90,7 @@ fn watch(init: i32, end: RawFd) -> ! {
             }
             let mut status = 0;
             if libc::waitpid(init, &mut status, libc::WNOHANG) == init {
-                // What the service's was; of an init that was killed its own.
+                // Use the service's status. If the init was killed before it sent one, use the init's own.
                 let mut told = 0i32;
                 if libc::read(end, (&raw mut told).cast(), size_of::<i32>()) == size_of::<i32>() as isize {
                     status = told;
@@ -95,9 +101,9 @@ fn watch(init: i32, end: RawFd) -> ! {
     }
 }
 
-/// Ends this process by this wait status.
+/// Exits this process with the code or the signal of a wait status.
 fn end_as(status: i32) -> ! {
-    // SAFETY: plain calls on this process alone; `rlimit` and `sigset_t` are plain numbers.
+    // SAFETY: the calls affect only this process, and a zeroed `sigset_t` is valid.
     unsafe {
         if libc::WIFSIGNALED(status) {
             let signal = libc::WTERMSIG(status);
@@ -114,11 +120,13 @@ fn end_as(status: i32) -> ! {
     }
 }
 
-/// The first process of the namespace: reaps, passes signals to the service, tells how it ended.
+/// Runs PID 1 of the namespace, which reaps orphans, forwards signals to the service, and reports its exit
+/// status.
 fn mind(service: i32, tell: RawFd) -> ! {
     settle(tell);
     loop {
-        // SAFETY: as for `wait_for_signal`; the service is not reaped before this ends.
+        // SAFETY: all signals are blocked. The service's PID is valid, because this process exits as soon as
+        // it has reaped it.
         unsafe {
             let info = wait_for_signal();
             if info.si_signo == passed_on() && info.si_code == libc::SI_QUEUE {
@@ -140,9 +148,9 @@ fn mind(service: i32, tell: RawFd) -> ! {
     }
 }
 
-/// Makes this process one that only waits: nothing is open but the one descriptor and the standard three.
+/// Turns this process into a wrapper: sets its name, and closes all descriptors except `keep` and stdio.
 fn settle(keep: RawFd) {
-    // SAFETY: a plain call.
+    // SAFETY: the name is a valid C string.
     unsafe { libc::prctl(libc::PR_SET_NAME, NAME.as_ptr()) };
     if keep > 3 {
         close(3, keep - 1);
@@ -150,14 +158,15 @@ fn settle(keep: RawFd) {
     close(keep + 1, RawFd::MAX);
 }
 
-/// Closes these and all between them. Nothing else in this process may use one from here on.
+/// Closes all descriptors from `first` to `last`. Nothing in this process may use them afterwards.
 fn close(first: RawFd, last: RawFd) {
-    /// Nobody gives a service so many.
+    /// The highest descriptor that the fallback closes. No service is passed that many.
     const MOST: RawFd = 4096;
-    // SAFETY: plain calls; the caller's promise.
+    // SAFETY: the calls take no pointers, and the caller guarantees that the descriptors are unused.
     unsafe {
         if libc::syscall(libc::SYS_close_range, first as libc::c_uint, last as libc::c_uint, 0) != 0 {
-            // Before Linux 5.9. `/proc` may be another namespace's by now, so it cannot say which are open.
+            // The call is missing before Linux 5.9. `/proc` cannot list the open descriptors, because it may
+            // belong to another namespace by now.
             for fd in first..=last.min(MOST) {
                 libc::close(fd);
             }
@@ -165,10 +174,12 @@ fn close(first: RawFd, last: RawFd) {
     }
 }
 
+/// Waits for any signal and returns its details.
+///
 /// # Safety
 /// Every signal must be blocked.
 unsafe fn wait_for_signal() -> libc::siginfo_t {
-    // SAFETY: all zeros are values of both; the calls write to them.
+    // SAFETY: both structures are valid when zeroed, and the calls write only to them.
     unsafe {
         let (mut all, mut info): (libc::sigset_t, libc::siginfo_t) = (std::mem::zeroed(), std::mem::zeroed());
         libc::sigfillset(&mut all);
@@ -181,12 +192,12 @@ unsafe extern "C" {
     static environ: *const *mut libc::c_char;
 }
 
-/// The keeper has written the warden's number where the service looks whether sockets are for it: it has another one.
+/// Sets `LISTEN_PID` to the service's PID in the namespace. The keeper has set it to the warden's PID.
 fn tell_own_number() {
     const NAME: &[u8] = b"LISTEN_PID=";
     let own = format!("{}\0", std::process::id());
-    // SAFETY: the environment of this process, which has one thread; what is written over is longer than what is written:
-    // a number of this process outside the namespace, which is not below that within.
+    // SAFETY: the process has only one thread, and the length check ensures that the new value fits into the
+    // old one.
     unsafe {
         let mut at = environ;
         while !at.is_null() && !(*at).is_null() {
@@ -199,21 +210,23 @@ fn tell_own_number() {
     }
 }
 
-/// Is it one of the two above a service?
+/// Returns whether a process is one of the two wrappers of an isolated service.
 pub(in crate::os) fn is_warden(pid: i32) -> bool {
     std::fs::read(format!("/proc/{pid}/comm"))
         .is_ok_and(|name| name.strip_suffix(b"\n") == Some(NAME.to_bytes()))
 }
 
-/// Whether the service whose main process this is does anything of its own at this signal: it has a handler, or keeps it
-/// blocked to read it from a signalfd. What it would end by, or ignore, it does not handle; nor, as far as can be seen,
-/// what its only thread sits in sigwait(3) for: the kernel unblocks that meanwhile.
+/// Returns whether the service with this main process handles a signal, either with a handler or by blocking
+/// it to read it from a signalfd.
+///
+/// A signal that is ignored or has its default action is not handled. A single thread that waits in
+/// sigwait(3) is not detected, because the kernel unblocks the signal during that wait.
 pub fn handles(pid: i32, signal: i32) -> bool {
     let child = |pid: i32| {
         let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).ok()?;
         children.split_ascii_whitespace().next()?.parse::<i32>().ok()
     };
-    // The two above an isolated service block everything, and pass it down.
+    // The wrappers of an isolated service block and forward all signals, so inspect the service itself.
     let service = if is_warden(pid) { child(pid).and_then(child) } else { Some(pid) };
     let status = service.and_then(|pid| of_process(&format!("/proc/{pid}/status")).ok());
     let mask = |name: &str| {
@@ -221,7 +234,7 @@ pub fn handles(pid: i32, signal: i32) -> bool {
         u64::from_str_radix(line.trim(), 16).ok()
     };
     let has = |mask: u64, signal: i32| mask >> (signal - 1) & 1 == 1;
-    // Everything is blocked for a moment only, while another process is started.
+    // Ignore a mask that blocks everything. It is set only briefly, while the service starts another process.
     let waited_for = mask("SigBlk:").filter(|&mask| !has(mask, libc::SIGSEGV));
     [mask("SigCgt:"), waited_for].into_iter().flatten().any(|mask| has(mask, signal))
 }
@@ -234,7 +247,7 @@ mod tests {
 
     #[test]
     fn a_signal_with_a_handler_is_handled_and_one_that_kills_or_is_ignored_is_not() {
-        // Not SIGHUP: under nohup(1) a shell cannot trap it.
+        // SIGHUP is not used, because a shell cannot trap it under nohup(1).
         let mut child = std::process::Command::new("sh")
             .args(["-c", "trap : USR2; trap '' USR1; echo up; read line"])
             .stdin(std::process::Stdio::piped())

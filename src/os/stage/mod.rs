@@ -1,15 +1,19 @@
-//! The stage: our own program in the place of a service, for the moment between the keeper and the service.
+//! The *stage*: a helper mode of woodward's binary that sets up a service's process and then executes the
+//! service.
 //!
 //! ```text
-//! keeper ─clone, exec─► stage: groups of v1, namespaces, mounts, identity, restrictions ─exec─► service     one process
-//!                         │ settings ▲
+//! keeper ─clone, exec─► stage: v1 cgroups, namespaces, mounts, identity, restrictions ─exec─► service     (one process)
+//!                         │          ▲ settings
 //!                         ▼ verdict  │
 //!                       daemon, at the other end of a socket pair
 //! ```
 //!
-//! Only starts that need it go through it. Its socket is closed by the exec of the service: an end of file after
-//! [`Verdict::Leaving`] means that the service runs, anything else what went wrong, and then the start has failed; an
-//! end of file alone, that the process was killed on its way.
+//! Only starts that need this setup go through the stage. The exec of the service closes the stage's socket,
+//! and the daemon interprets what it has read by then:
+//!
+//! * [`Verdict::Leaving`] and nothing else: the service is running.
+//! * Any other verdict: the start has failed, for that reason.
+//! * Nothing: the process was killed during the setup.
 
 mod enter;
 mod isolate;
@@ -37,54 +41,57 @@ pub use enter::enter;
 pub use isolate::handles;
 pub(super) use isolate::is_warden;
 
-/// CAP_SETPCAP.
 const SETPCAP: u8 = 8;
 
-/// By which a program that has woodward as a library knows its stage.
+/// The `argv[0]` by which the library's constructor recognizes the stage in a host program.
 pub(super) const NAME: &str = "woodward-stage";
 
-/// The hidden verb.
+/// The hidden subcommand that runs the stage.
 pub const VERB: &str = "stage";
 
-/// What the stage is to do, in this order.
+/// The setup that the stage performs, in this order.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Settings {
     /// The descriptor that becomes standard error.
     errors: Option<i32>,
-    /// Control groups of version 1: their `cgroup.procs`.
+    /// The `cgroup.procs` files of the v1 cgroups to enter.
     groups_of_v1: Vec<PathBuf>,
     mounts: Option<Mounts>,
-    /// By Landlock: these cannot be written.
+    /// The paths to make read-only with Landlock.
     read_only: Vec<PathBuf>,
     limits: Vec<(u32, u64, u64)>,
     umask: Option<u32>,
-    /// User, group, all supplementary groups.
+    /// The user ID, the group ID and the supplementary groups.
     ids: Option<(u32, u32, Vec<u32>)>,
     directory: Option<PathBuf>,
     capabilities: Option<Vec<u8>>,
     no_new_privileges: bool,
     seccomp: bool,
-    /// It dies with the keeper: that has been asked for, but a change of the user takes it back.
+    /// Whether the service must die with the keeper. The keeper has already set this up, but a change of user
+    /// clears the setting.
     bound: bool,
-    /// And so does all it starts.
+    /// Whether to use a PID namespace, so that all the service's descendants die with the keeper too.
     isolate: bool,
-    /// The keeper writes it for its own child; of an isolated service that is another process.
+    /// The value for an isolated service. The keeper sets it only for its own child, which is then a
+    /// different process.
     oom_score_adjust: Option<i32>,
 }
 
-/// A mount namespace and what is different in it.
+/// The setup of the service's mount namespace.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Mounts {
-    /// In a user namespace: whoever has no CAP_SYS_ADMIN can do it only there.
+    /// Whether to create a user namespace first, which is necessary without CAP_SYS_ADMIN.
     user_namespace: bool,
     private_tmp: bool,
     read_only: Vec<PathBuf>,
-    /// Everything else is read-only, devices are few, the kernel is not to be set.
+    /// The writable paths for `harden = "strict"`. Everything else is then read-only, including kernel
+    /// tunables, and `/dev` is minimal.
     strict: Option<Vec<PathBuf>>,
 }
 
 impl Settings {
-    /// One line of JSON. That has no bytes but those of texts: a path goes as the text that names it.
+    /// Encodes the settings as one line of JSON. JSON cannot hold raw bytes, so each path is converted to its
+    /// escaped text form.
     fn encode(mut self) -> serde_json::Result<Vec<u8>> {
         self.paths().for_each(|path| *path = encoding::from_path(path).into());
         let mut line = serde_json::to_vec(&self)?;
@@ -107,14 +114,14 @@ impl Settings {
     }
 }
 
-/// What the stage says, one line of JSON each.
+/// A message from the stage to the daemon, sent as one line of JSON.
 #[derive(Debug, Serialize, Deserialize)]
 enum Verdict {
-    /// Everything is done, the service is executed next.
+    /// The setup is complete, and the service is executed next.
     Leaving,
-    /// A step that every start has.
+    /// A standard start step failed. Contains the step's number and the errno.
     Step(u8, i32),
-    /// One of the stage's own: what, and the error.
+    /// A step that only the stage performs failed. Contains its description and the errno.
     Own(String, i32),
 }
 
@@ -122,26 +129,26 @@ enum Verdict {
 #[derive(Debug)]
 pub(super) struct Watch(UnixStream);
 
-/// How a start that went through the stage has come out.
+/// The outcome of a start that went through the stage.
 pub(super) enum Outcome {
     /// The service has been executed.
     Executed,
-    /// The process was killed, or ended, before that.
+    /// The process was killed or exited before the exec.
     Died,
-    /// Something was not to be had: why.
+    /// A setup step failed.
     Failed(Why),
 }
 
-/// The error of a start.
+/// Builds the error of a failed start from its details.
 type Why = Box<dyn Fn(&Attempt) -> SpawnError + Send>;
 
-/// Whether a start has to go through the stage.
+/// Returns whether a start must go through the stage.
 pub(super) fn is_needed(program: &Program, groups_of_v1: &[PathBuf]) -> bool {
     !groups_of_v1.is_empty() || !program.sandbox.is_none() || program.bound == Bound::Namespace
 }
 
-/// Turns the image of a service into one of the stage for it. `exe` and `socket` are the numbers that our own file and
-/// the child's end of the pair will have.
+/// Changes a service's image so that it runs the stage first. `exe` and `socket` are the descriptor numbers
+/// that woodward's binary and the stage's socket will have in the child.
 pub(super) fn wrap(image: &mut Image, exe: i32, socket: i32) {
     let arguments = std::mem::take(&mut image.arguments);
     let file = std::mem::replace(&mut image.program, format!("/proc/self/fd/{exe}").into_bytes());
@@ -151,7 +158,7 @@ pub(super) fn wrap(image: &mut Image, exe: i32, socket: i32) {
     image.limits.clear();
 }
 
-/// The two ends; the settings wait in the child's.
+/// Creates the socket pair and writes the settings into it. Returns the daemon's end and the child's end.
 pub(super) fn prepare(
     image: &Image,
     program: &Program,
@@ -179,7 +186,8 @@ pub(super) fn prepare(
         ids: image.ids.as_ref().map(|ids| (ids.uid, ids.gid, ids.groups.clone())),
         directory: image.directory.as_ref().map(path),
         capabilities: sandbox.capabilities.clone(),
-        // Who cannot take capabilities out of the bounding set keeps the service from getting them back.
+        // Without CAP_SETPCAP the bounding set cannot be reduced, so use `no_new_privileges` to keep the
+        // service from regaining capabilities.
         no_new_privileges: sandbox.no_new_privileges || (sandbox.capabilities.is_some() && !capable(SETPCAP)),
         seccomp: sandbox.strict.is_some(),
         bound: program.bound != Bound::No,
@@ -188,18 +196,19 @@ pub(super) fn prepare(
     };
     let (ours, theirs) = UnixStream::pair()?;
     let text = settings.encode()?;
-    // Nobody reads yet: it has to fit, or the daemon would wait for itself.
+    // The stage is not reading yet, so the settings must fit into the buffer. A blocking write would deadlock
+    // the daemon.
     ours.set_nonblocking(true)?;
     (&ours).write_all(&text)?;
     Ok((Watch(ours), theirs.into()))
 }
 
 impl Watch {
-    /// Waits until the start has come out.
+    /// Waits for the outcome of the start.
     pub async fn outcome(self) -> Outcome {
         let mut text = String::new();
         if let Ok(mut stream) = tokio::net::UnixStream::from_std(self.0) {
-            // What was read until an error counts.
+            // After an error, use what has been read so far.
             let _ = stream.read_to_string(&mut text).await;
         }
         judge(&text)
@@ -226,7 +235,7 @@ fn judge(text: &str) -> Outcome {
     outcome
 }
 
-/// Why the stage goes no further.
+/// The error that aborts the stage.
 struct Stop(Verdict);
 
 impl Stop {
@@ -240,7 +249,7 @@ impl Stop {
     }
 }
 
-/// The result of a libc call, or `errno`.
+/// Converts the result of a libc call, turning a negative value into the error in `errno`.
 fn check(result: impl Into<i64>) -> io::Result<i64> {
     let result = result.into();
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) }

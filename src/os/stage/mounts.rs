@@ -1,4 +1,5 @@
-//! A mount namespace of the service's own. It goes with its last process, and everything in it.
+//! Sets up a service's private mount namespace. The namespace and its mounts disappear with the service's
+//! last process.
 
 use std::ffi::{CString, OsString};
 use std::fs;
@@ -10,9 +11,9 @@ use std::path::{Path, PathBuf};
 
 use super::{Mounts, Stop, check};
 
-/// Devices of `harden = "strict"`.
+/// The device nodes that are available with `harden = "strict"`.
 const DEVICES: [&str; 6] = ["null", "zero", "full", "random", "urandom", "tty"];
-/// Whole directories of devices that stay.
+/// The directories under `/dev` that are kept whole.
 const DIRECTORIES: [&str; 4] = ["pts", "shm", "mqueue", "hugepages"];
 const LINKS: [(&str, &str); 5] = [
     ("fd", "/proc/self/fd"),
@@ -21,7 +22,7 @@ const LINKS: [(&str, &str); 5] = [
     ("stderr", "/proc/self/fd/2"),
     ("ptmx", "pts/ptmx"),
 ];
-/// Of `/proc`: what sets the kernel.
+/// The entries of `/proc` that change kernel settings.
 const TUNABLES: [&str; 7] = ["sys", "sysrq-trigger", "irq", "bus", "fs", "acpi", "mtrr"];
 
 const OPEN_TREE_CLONE: libc::c_uint = 1;
@@ -41,9 +42,10 @@ pub(super) fn make(mounts: &Mounts) -> Result<(), Stop> {
     if mounts.user_namespace {
         user_namespace().map_err(Stop::own("user namespace"))?;
     }
-    // SAFETY: plain call; this process has one thread.
+    // SAFETY: the call takes no pointers, and the process has only one thread.
     check(unsafe { libc::unshare(libc::CLONE_NEWNS) }).map_err(Stop::own("mount namespace"))?;
-    // Nothing of what follows is seen outside; what is unmounted there, goes here too.
+    // Keep the following mounts from propagating to the host, while unmounts on the host still propagate
+    // here.
     mount(None, Path::new("/"), None, libc::MS_REC | libc::MS_SLAVE, None)
         .map_err(Stop::own("mount namespace"))?;
     if let Some(writable) = &mounts.strict {
@@ -60,19 +62,19 @@ pub(super) fn make(mounts: &Mounts) -> Result<(), Stop> {
     Ok(())
 }
 
-/// Same user, same group, in a namespace in which this process may mount.
+/// Enters a user namespace with the same user and group, in which this process may mount.
 fn user_namespace() -> io::Result<()> {
-    // SAFETY: plain calls; this process has one thread.
+    // SAFETY: the calls take no arguments.
     let (uid, gid) = unsafe { (libc::geteuid(), libc::getegid()) };
-    // SAFETY: as above.
+    // SAFETY: the call takes no pointers, and the process has only one thread.
     check(unsafe { libc::unshare(libc::CLONE_NEWUSER) })?;
     fs::write("/proc/self/setgroups", "deny")?;
     fs::write("/proc/self/uid_map", format!("{uid} {uid} 1"))?;
     fs::write("/proc/self/gid_map", format!("{gid} {gid} 1"))
 }
 
-/// Everything read-only, but the service's own directories and what the kernel or memory is behind. What stays as it
-/// is, is taken out before and put back on top.
+/// Makes everything read-only except the service's own directories, `/proc` and a minimal `/dev`. The mounts
+/// to keep are cloned first and attached again afterwards.
 fn strict(writable: &[PathBuf]) -> Result<(), Stop> {
     let mut kept = Vec::new();
     for path in writable.iter().map(PathBuf::as_path).chain([Path::new("/proc")]) {
@@ -81,7 +83,7 @@ fn strict(writable: &[PathBuf]) -> Result<(), Stop> {
     }
     let dev = Path::new("/dev");
     let mut devices = Vec::new();
-    // Of syslog(3): the socket itself, or on hosts with a journal a link to it.
+    // The syslog(3) socket is either the socket itself or, on hosts with journald, a link to it.
     let log = dev.join("log");
     let log_link = fs::read_link(&log).ok();
     let names = DEVICES.iter().chain(&DIRECTORIES).chain(log_link.is_none().then_some(&"log"));
@@ -114,12 +116,12 @@ fn strict(writable: &[PathBuf]) -> Result<(), Stop> {
     Ok(())
 }
 
-/// What is mounted at a path, with everything below, once more and nowhere yet. Nodes of devices are taken so: nobody
-/// but root could make them anew.
+/// Returns a detached recursive copy of the mounts at `path`. Device nodes are copied this way too, because
+/// only root could create new ones.
 fn open_tree(path: &Path) -> io::Result<OwnedFd> {
     let path = text(path)?;
     let flags = OPEN_TREE_CLONE | libc::O_CLOEXEC as libc::c_uint | libc::AT_RECURSIVE as libc::c_uint;
-    // SAFETY: a C string; the descriptor is new.
+    // SAFETY: the path is a valid C string, and the descriptor is new.
     unsafe {
         let fd = check(libc::syscall(libc::SYS_open_tree, libc::AT_FDCWD, path.as_ptr(), flags))?;
         Ok(OwnedFd::from_raw_fd(fd as i32))
@@ -132,7 +134,7 @@ fn temporary(at: &Path, options: &str) -> io::Result<()> {
 
 fn attach(tree: &OwnedFd, at: &Path) -> io::Result<()> {
     let at = text(at)?;
-    // SAFETY: C strings; the descriptor is open.
+    // SAFETY: the strings are valid C strings, and the descriptor is open.
     check(unsafe {
         let (empty, flags) = (c"".as_ptr(), MOVE_MOUNT_F_EMPTY_PATH);
         libc::syscall(libc::SYS_move_mount, tree.as_raw_fd(), empty, libc::AT_FDCWD, at.as_ptr(), flags)
@@ -140,29 +142,29 @@ fn attach(tree: &OwnedFd, at: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// A mount of its own, set apart from what is around it.
+/// Bind-mounts a path onto itself and makes that mount read-only.
 fn read_only(path: &Path) -> io::Result<()> {
     attach(&open_tree(path)?, path)?;
     set_read_only(path)
 }
 
-/// With everything that is mounted below.
+/// Makes the mount at `path` and all mounts below it read-only.
 fn set_read_only(path: &Path) -> io::Result<()> {
     let at = text(path)?;
     let attributes = Attributes { set: MOUNT_ATTR_RDONLY, ..Attributes::default() };
-    // SAFETY: reads `attributes` and a C string.
+    // SAFETY: the call only reads `attributes` and a valid C string.
     let set = check(unsafe {
         let (at, flags, size) = (at.as_ptr(), libc::AT_RECURSIVE, size_of::<Attributes>());
         libc::syscall(libc::SYS_mount_setattr, libc::AT_FDCWD, at, flags, &raw const attributes, size)
     });
     match set {
-        // Before Linux 5.12, or forbidden by a container engine older than the call.
+        // The call is missing before Linux 5.12, and old container runtimes block it.
         Err(error) if matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM)) => {
             let table = fs::read("/proc/self/mountinfo")?;
             mounted_below(&table, path).try_for_each(|(at, flags)| {
                 let flags = flags | libc::MS_REMOUNT | libc::MS_BIND | libc::MS_RDONLY;
                 match mount(None, &at, None, flags, None) {
-                    // Hidden below another one: nobody gets there.
+                    // The mount is hidden under another one, so it is unreachable anyway.
                     Err(error) if error.raw_os_error() == Some(libc::ENOENT) => Ok(()),
                     other => other,
                 }
@@ -172,7 +174,8 @@ fn set_read_only(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Of proc_pid_mountinfo(5): what is mounted at `path` and below it, with the flags it has to keep.
+/// Parses proc_pid_mountinfo(5), and returns the mounts at and below `path` with the flags that a remount
+/// must preserve.
 fn mounted_below(table: &[u8], path: &Path) -> impl Iterator<Item = (PathBuf, libc::c_ulong)> {
     const FLAGS: [(&[u8], libc::c_ulong); 7] = [
         (b"ro", libc::MS_RDONLY),
@@ -194,7 +197,7 @@ fn mounted_below(table: &[u8], path: &Path) -> impl Iterator<Item = (PathBuf, li
     })
 }
 
-/// Spaces, tabs, newlines and backslashes stand there as three octal digits behind a backslash.
+/// Decodes the octal escapes that mountinfo uses for spaces, tabs, newlines and backslashes.
 fn unescaped(mut text: &[u8]) -> Vec<u8> {
     let mut plain = Vec::new();
     while let Some((&first, rest)) = text.split_first() {
@@ -217,7 +220,7 @@ fn mount(
     let (what, kind, options) = (or_null(what)?, or_null(kind)?, or_null(options)?);
     let pointer = |text: &Option<CString>| text.as_ref().map_or(std::ptr::null(), |text| text.as_ptr());
     let at = text(at)?;
-    // SAFETY: C strings or null.
+    // SAFETY: each pointer is a valid C string or null.
     check(unsafe {
         libc::mount(pointer(&what), at.as_ptr(), pointer(&kind), flags, pointer(&options).cast())
     })?;

@@ -1,10 +1,11 @@
-//! Read-only paths without root: Landlock takes the right to write from everything but what is listed.
+//! Makes paths read-only without root, using Landlock.
 //!
-//! Landlock only knows what is allowed, so what is *not* read-only is listed: everything beside the read-only paths
-//! and their parents, as it is at the start. What is made beside them later is not among it.
+//! Landlock only has allow rules. So this module allows writing to every sibling of the read-only paths and
+//! of their ancestors, as they exist at the start. Siblings that are created later are not writable.
 //!
-//! Before Linux 6.2 it lets everybody empty files (truncate), and before 5.19 it forbids to move any from one directory to
-//! another. There, read-only mounts in a user namespace hold the paths, where the host allows them.
+//! Before Linux 6.2, Landlock cannot prevent truncating a file. Before 5.19, it forbids moving any file
+//! between directories. On those kernels, read-only mounts in a user namespace are used instead, if the host
+//! allows them.
 
 use std::error::Error;
 use std::fs;
@@ -18,10 +19,10 @@ use landlock::{
 
 use super::{Mounts, Stop, mounts};
 
-/// The first version that knows of truncation.
+/// The first Landlock ABI version that covers truncation.
 const WHOLE: ABI = ABI::V3;
 
-/// From now on these cannot be written. no_new_privileges must be set.
+/// Makes these paths read-only for this process and its descendants. `no_new_privileges` must already be set.
 pub(super) fn protect(read_only: &[PathBuf]) -> Result<(), Stop> {
     let rules = match rules(CompatLevel::HardRequirement) {
         Ok(rules) => rules,
@@ -51,23 +52,25 @@ fn refused(error: io::Error) -> Stop {
     Stop::own("read-only paths by Landlock")(error)
 }
 
-/// Rules that let nothing be written yet.
+/// Creates a ruleset that denies all writes until rules are added.
 fn rules(level: CompatLevel) -> Result<RulesetCreated, RulesetError> {
     Ruleset::default().set_compatibility(level).handle_access(AccessFs::from_write(WHOLE))?.create()
 }
 
-/// Tries it by mounts. Not for root, who could undo them in a user namespace.
+/// Tries to protect the paths with read-only mounts, and returns whether that worked. Not used for root, who
+/// could undo the mounts in a user namespace.
 fn mounted(read_only: &[PathBuf]) -> bool {
     if nix::unistd::Uid::effective().is_root() {
         return false;
     }
     let here = std::env::current_dir();
     let wanted = Mounts { user_namespace: true, read_only: read_only.to_vec(), ..Mounts::default() };
-    // The directory we are in is that of the other mounts: through it everything could be written.
+    // Enter the working directory again. The current one refers to the old mounts, through which everything
+    // would be writable.
     mounts::make(&wanted).is_ok() && here.and_then(std::env::set_current_dir).is_ok()
 }
 
-/// What can be written when these cannot.
+/// Returns the paths that stay writable when `read_only` is excluded.
 fn all_but(read_only: &[PathBuf]) -> Vec<PathBuf> {
     let mut writable = Vec::new();
     let mut todo = vec![PathBuf::from("/")];
@@ -80,16 +83,16 @@ fn all_but(read_only: &[PathBuf]) -> Vec<PathBuf> {
             continue;
         }
         let below = fs::read_dir(&dir).into_iter().flatten().flatten();
-        // A link leads to something that is listed itself.
+        // Skip symlinks, because their targets are listed separately.
         todo.extend(below.filter(|e| e.file_type().is_ok_and(|t| !t.is_symlink())).map(|e| e.path()));
     }
     writable
 }
 
-/// From now on nothing can be written but below these. What cannot be opened cannot be written either.
+/// Enforces the ruleset, allowing writes only below `writable`. A path that cannot be opened is left out.
 fn restrict(rules: RulesetCreated, writable: &[PathBuf]) -> Result<RulesetStatus, RulesetError> {
     let below = writable.iter().filter_map(|path| PathFd::new(path).ok());
-    // Of what may be done in directories a file takes what it knows.
+    // With `BestEffort`, the rights that apply only to directories are dropped for files.
     let below =
         below.map(|place| Ok::<_, RulesetError>(PathBeneath::new(place, AccessFs::from_write(WHOLE))));
     let rules = rules.set_compatibility(CompatLevel::BestEffort).add_rules(below)?;

@@ -1,7 +1,8 @@
-//! Who the service is, and which capabilities there are for it.
+//! Sets the service's user, groups and capabilities.
 //!
-//! The listed capabilities are the bounding set, and they are what the service has: as root it has exactly these; as
-//! anybody else they are inherited and ambient, which is how they survive the exec. An empty list leaves none.
+//! The listed capabilities are both the bounding set and the set that the service has. A root service has
+//! exactly these. For any other user they are made inheritable and ambient, so that they survive the exec. An
+//! empty list drops all capabilities.
 
 use std::io;
 
@@ -10,7 +11,7 @@ use woodward_keeper::image::Step;
 use super::{Settings, Stop, check};
 
 const VERSION_3: u32 = 0x2008_0522;
-/// More than the kernel has.
+/// An upper bound on the kernel's capability numbers.
 const MAX_CAPABILITY: u8 = 63;
 
 #[repr(C)]
@@ -27,32 +28,33 @@ struct Sets {
     inheritable: u32,
 }
 
-/// Becomes the user, and keeps only the listed capabilities.
+/// Switches to the configured user, and keeps only the listed capabilities.
 pub(super) fn take(settings: &Settings) -> Result<(), Stop> {
     let wrong = || Stop::own("capabilities");
-    // SAFETY: plain calls.
+    // SAFETY: the call takes no arguments.
     let root = unsafe { libc::geteuid() } == 0;
     let listed = settings.capabilities.as_deref();
     let becomes = settings.ids.as_ref().map_or(root, |(uid, ..)| *uid == 0);
     if let (Some(listed), true) = (listed, root) {
         for capability in (0..=MAX_CAPABILITY).filter(|capability| !listed.contains(capability)) {
-            // SAFETY: plain call.
+            // SAFETY: the call takes no pointers.
             let dropped =
                 unsafe { libc::prctl(libc::PR_CAPBSET_DROP, libc::c_ulong::from(capability), 0, 0, 0) };
             match check(dropped) {
                 Err(e) if e.raw_os_error() == Some(libc::EINVAL) => break,
-                // Root without CAP_SETPCAP, in a container: no_new_privileges holds instead.
+                // Root in a container may lack CAP_SETPCAP. `no_new_privileges` then enforces the restriction
+                // instead.
                 Err(e) if e.raw_os_error() == Some(libc::EPERM) && settings.no_new_privileges => break,
                 other => other.map_err(wrong())?,
             };
         }
         if !becomes && !listed.is_empty() {
-            // SAFETY: plain call.
+            // SAFETY: the call takes no pointers.
             check(unsafe { libc::prctl(libc::PR_SET_KEEPCAPS, 1, 0, 0, 0) }).map_err(wrong())?;
         }
     }
     if let Some((uid, gid, groups)) = &settings.ids {
-        // SAFETY: reads `groups`; no other thread has an identity of its own.
+        // SAFETY: the calls only read `groups`, and the process has only one thread.
         unsafe {
             check(libc::setgroups(groups.len(), groups.as_ptr())).map_err(Stop::at(Step::Groups))?;
             check(libc::setresgid(*gid, *gid, *gid)).map_err(Stop::at(Step::Group))?;
@@ -71,11 +73,11 @@ pub(super) fn take(settings: &Settings) -> Result<(), Stop> {
         set.inheritable |= bit;
     }
     let head = Head { version: VERSION_3, pid: 0 };
-    // SAFETY: reads both.
+    // SAFETY: the call only reads `head` and `sets`.
     check(unsafe { libc::syscall(libc::SYS_capset, &raw const head, sets.as_ptr()) }).map_err(wrong())?;
     for &capability in listed.iter().filter(|_| !becomes) {
         let raise = libc::PR_CAP_AMBIENT_RAISE as libc::c_ulong;
-        // SAFETY: plain call.
+        // SAFETY: the call takes no pointers.
         check(unsafe { libc::prctl(libc::PR_CAP_AMBIENT, raise, libc::c_ulong::from(capability), 0, 0) })
             .map_err(wrong())?;
     }

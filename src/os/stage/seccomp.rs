@@ -1,13 +1,15 @@
-//! System calls no service needs that is no part of the machine's own management: they answer EPERM.
+//! A seccomp filter that makes system administration calls fail with EPERM.
 //!
-//! A list of what is forbidden is no list of what is allowed: it takes away the ways to change the machine (its clock,
-//! modules, mounts, swap, its end) and to look into other processes, and nothing a service may come to use tomorrow.
-//! Calls of another architecture end the process, and on x86-64 those of the x32 kind: they would go around the list. The
-//! crate `seccompiler` lets the latter through.
+//! It is a deny list, so it does not block calls that a service may start to use later. It blocks changes to
+//! the machine (clock, modules, mounts, swap, reboot) and the inspection of other processes.
+//!
+//! Calls for another architecture kill the process, and so do x32 calls on x86-64, because both would bypass
+//! the list. The `seccompiler` crate lets x32 calls through.
 
 use super::{Stop, check};
 
-/// Groups in systemd's words: clock, module, reboot, swap, mount, debug, raw-io, keyring, obsolete.
+/// The blocked calls. systemd groups them as clock, module, reboot, swap, mount, debug, raw-io, keyring and
+/// obsolete.
 const FORBIDDEN: &[libc::c_long] = &[
     libc::SYS_settimeofday,
     libc::SYS_clock_settime,
@@ -65,7 +67,7 @@ const FORBIDDEN: &[libc::c_long] = &[
 const ARCHITECTURE: u32 = 0xc000_003e;
 #[cfg(target_arch = "aarch64")]
 const ARCHITECTURE: u32 = 0xc000_00b7;
-/// Calls of the x32 kind have this bit.
+/// The bit that marks x32 system call numbers.
 const X32: u32 = 0x4000_0000;
 
 const LOAD: u16 = 0x20;
@@ -95,7 +97,7 @@ fn program() -> Vec<libc::sock_filter> {
     program
 }
 
-/// From now on.
+/// Installs the filter for this process and its descendants.
 pub(super) fn forbid() -> Result<(), Stop> {
     let mut filter = program();
     let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };

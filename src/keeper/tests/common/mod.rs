@@ -1,4 +1,4 @@
-//! A keeper with its directory, as the test has it, and a daemon's end of its channel.
+//! Shared test code: a harness that runs a keeper, and a fake daemon at the other end of its channel.
 
 #![allow(unused, reason = "each test program uses a part")]
 
@@ -17,7 +17,7 @@ use woodward_keeper::wire::{Message, Order, Records, Report, State, Targets};
 #[path = "../../../../tests/support/wait.rs"]
 mod wait;
 
-/// A keeper with its directory.
+/// The test harness: a keeper process and its state directory.
 pub struct Bed {
     pub dir: PathBuf,
     pub keeper: Child,
@@ -40,7 +40,7 @@ impl Bed {
         command.spawn().expect("a keeper")
     }
 
-    /// Whole ones: the last may just be written.
+    /// Returns the complete lines of the log. The last line is left out while it is being written.
     pub fn lines(&self) -> Vec<String> {
         let text = fs::read_to_string(self.dir.join("log")).unwrap_or_default();
         text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n')).map(str::to_owned).collect()
@@ -59,7 +59,7 @@ impl Bed {
         }
     }
 
-    /// Waits for a line that begins with this; what follows.
+    /// Waits for a line with this prefix, and returns the rest of it.
     pub fn line(&self, start: &str) -> String {
         self.wait(start, |lines| {
             lines.iter().find_map(|l| l.strip_prefix(start)).map(|l| l.trim().to_owned())
@@ -98,13 +98,13 @@ impl Drop for Bed {
 }
 
 pub fn kill(pid: i32, signal: i32) {
-    // SAFETY: a process this test has started.
+    // SAFETY: the call takes no pointers, and the test started the process.
     unsafe { libc::kill(pid, signal) };
 }
 
 pub fn is_there(pid: i32) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    // `X`: somebody is just reaping it.
+    // State `X` means that the process is being reaped.
     !stat.is_empty() && !stat.contains(") Z ") && !stat.contains(") X ")
 }
 
@@ -169,7 +169,7 @@ impl Daemon {
 
     pub fn send(&self, bytes: &[u8], descriptors: &[&OwnedFd]) {
         let mut control = [0u64; 16];
-        // SAFETY: everything the header points to lives long enough.
+        // SAFETY: the buffers that the header points to outlive the call.
         unsafe {
             let mut piece = libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() };
             let mut head: libc::msghdr = std::mem::zeroed();
@@ -217,7 +217,7 @@ impl Daemon {
         heard
     }
 
-    /// Everything until the end of the snapshot.
+    /// Receives all reports up to the end of the snapshot.
     pub fn snapshot(&self) -> Vec<Heard> {
         let mut all = Vec::new();
         while !all.iter().any(|s| matches!(s, Heard::End)) {
@@ -239,7 +239,7 @@ impl Daemon {
 
     pub fn define_image(&self, slot: u32, name: &str, image: &Image) {
         let image = image.encode();
-        // SAFETY: a new descriptor.
+        // SAFETY: the descriptor is new and has no other owner.
         let memory =
             unsafe { OwnedFd::from_raw_fd(libc::memfd_create(c"image".as_ptr(), libc::MFD_CLOEXEC)) };
         let mut file = File::from(memory);
@@ -254,7 +254,8 @@ impl Daemon {
         self.order(&Order::Spawn { slot, generation, cgroup: false, targets, additions }, &[]);
     }
 
-    /// The process id of this slot, when it has executed (and perhaps ended already).
+    /// Waits until the process in this slot has executed its program, and returns its PID. It may have exited
+    /// already.
     pub fn started(&self, wanted: u32) -> i32 {
         loop {
             for heard in self.hear() {
@@ -274,12 +275,12 @@ impl Daemon {
     }
 }
 
-/// From now on an exec of this file waits for an answer that nobody gives; `None`: that needs CAP_SYS_ADMIN.
+/// Makes any exec of this file hang on a fanotify permission event. Returns `None` without CAP_SYS_ADMIN.
 pub fn hold_exec(path: &Path) -> Option<File> {
     const FAN_CLASS_CONTENT: libc::c_uint = 4;
     const FAN_OPEN_EXEC_PERM: u64 = 0x0004_0000;
     let path = CString::new(path.to_str().expect("a path")).expect("no zero byte");
-    // SAFETY: plain calls; the descriptor is new.
+    // SAFETY: the path is a valid C string, and the descriptor is new.
     unsafe {
         let group = libc::fanotify_init(FAN_CLASS_CONTENT | 1, libc::O_RDONLY as u32);
         let mark = libc::FAN_MARK_ADD;
