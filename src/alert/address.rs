@@ -6,7 +6,7 @@ use url::Url;
 /// A URL with its host and credentials decoded.
 pub(super) struct Address {
     pub(super) url: Url,
-    /// An IPv6 address has no brackets here.
+    /// The host name or IP address. An IPv6 address has no brackets.
     pub(super) host: String,
     pub(super) user: Option<String>,
     pub(super) password: Option<String>,

@@ -1,7 +1,8 @@
-//! What a person must know of the services of this host, with or without a cluster: the daemon's facts, read as they come.
+//! Follows the daemon's events and sends alerts about the services of this host, with or without a cluster.
 //!
-//! The first message is sent a moment after what it is about, so that one incident is one message. Whatever happens within
-//! the next ten minutes is gathered and told together: a mailbox is not filled by a service that comes and goes.
+//! The first message is sent a few seconds after its cause, so that one incident produces one message. Events
+//! in the next ten minutes are batched into one further message, so that a flapping service does not flood a
+//! mailbox.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -22,20 +23,21 @@ use crate::record::kinds::FactKind;
 use crate::record::{Record, format, kinds};
 use crate::runtime::Handle;
 
-/// One incident is over after this time, mostly.
+/// How long the first alert is delayed. Most incidents are over after this time.
 const INCIDENT_TIME: Duration = Duration::from_secs(3);
-/// So often within [`REPEAT_AFTER`] a service may fail its checks before a person is told.
+/// The number of health check failures within [`REPEAT_AFTER`] that triggers an alert.
 const MAX_FAILED_CHECKS: usize = 3;
 /// After a failure, the supervisor has this long to decide before the condition of the service is read.
 const DECISION_TIME: Duration = Duration::from_secs(1);
-/// A message names so many events.
+/// The maximum number of events that one message lists.
 const MAX_EVENTS: usize = 40;
-/// What is older and was not told is of a time when nobody was to be told.
+/// Unreported events older than this are not sent at startup. They date from a time when alerts were not
+/// being sent.
 const MAX_UNTOLD: Duration = REPEAT_AFTER.saturating_mul(2);
-/// At the end of the daemon a message has so long to get out.
+/// How long the daemon waits at shutdown for the last message to be delivered.
 const LAST_DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Reads along until it is told that the end has come.
+/// A task that follows the daemon's events and sends alerts until [`AlertWatcher::finish`] is called.
 pub struct Watch {
     task: JoinHandle<(Post, Gathered)>,
     record: Record,
@@ -44,8 +46,8 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// From now on, and what an earlier daemon had no time to tell. `clustered`: that a tree has ended for good is told by
-    /// the cluster.
+    /// Starts watching new events, and also reports the events that the previous daemon had no time to
+    /// report. If `clustered` is set, the cluster reports trees that give up, so this task does not.
     pub fn start(post: Post, record: Record, clustered: bool) -> Watch {
         let (end, ended) = tokio::sync::oneshot::channel();
         let facts = record.follow_facts();
@@ -58,12 +60,13 @@ impl Watch {
         Watch { task, record, end, runtime }
     }
 
-    /// Lets the watch read conditions, so that it also reports failed services for which no `parked` event exists.
+    /// Lets the watcher read conditions, so that it also reports failed services for which no `parked` event
+    /// exists.
     pub fn observe(&self, runtime: &Handle) {
         self.runtime.get_or_init(|| runtime.clone());
     }
 
-    /// The daemon ends: what has happened until now is told, if that can be done soon.
+    /// Sends the remaining alerts at daemon shutdown, and waits briefly for their delivery.
     pub async fn finish(self) {
         let _ = self.end.send(());
         let Ok((post, gathered)) = self.task.await else { return };
@@ -73,41 +76,44 @@ impl Watch {
     }
 }
 
-/// What has happened since the last message.
+/// Turns events into alerts and batches them until the next message is due.
 #[derive(Default)]
 struct Gathered {
     clustered: bool,
-    /// Number of the last fact.
+    /// The sequence number of the last event processed.
     heard: u64,
-    /// Number of the last fact in the messages that are not delivered yet: a daemon that dies before leaves them to the next.
+    /// The sequence number of the last event covered by messages that are not delivered yet. If the daemon
+    /// dies before they are, the next daemon sends them.
     underway: Option<u64>,
     events: Vec<Event>,
     due: Option<Instant>,
     sent: Option<Instant>,
-    /// Those whom a person was told to be down.
+    /// The paths, and the kinds of write failures, that have been reported as down.
     down: BTreeSet<String>,
-    /// When each failed its checks.
+    /// The times of the recent health check failures of each service.
     sick: BTreeMap<String, Vec<u64>>,
     runtime: Arc<OnceLock<Handle>>,
     /// The services that have just failed, with the time of the failure.
     suspects: BTreeMap<String, u64>,
-    /// When their conditions are read.
+    /// When the conditions of the suspects are read next.
     check: Option<Instant>,
 }
 
+/// An event that is worth reporting.
 #[derive(Clone, Debug, PartialEq)]
 struct Event {
     at: u64,
     path: String,
     kind: String,
-    /// `acs/web is parked: exit 1, 4 times in 5s`.
+    /// One line that describes the event, such as `acs/web is up again`.
     what: String,
-    /// Something has to be done.
+    /// Whether an operator has to act.
     grave: bool,
 }
 
 impl Gathered {
-    /// A daemon may die before it has told what it had gathered: the next one does.
+    /// Creates a collector from the recorded events. It picks up the alerts that the previous daemon
+    /// collected but did not send before it died.
     fn begin(record: &Record, clustered: bool) -> Gathered {
         let mut gathered = Gathered { clustered, ..Gathered::default() };
         let known = record.facts("");
@@ -117,7 +123,7 @@ impl Gathered {
         for fact in &known {
             match fact.seq > told && fact.at >= oldest {
                 true => gathered.hear(fact),
-                // Who is down still is all that counts of it.
+                // Events that are not reported are still replayed, to learn what is still down.
                 false => drop(gathered.event(fact)),
             }
         }
@@ -139,7 +145,7 @@ impl Gathered {
                 biased;
                 fact = facts.recv() => match fact {
                     Ok(fact) => self.hear(&fact),
-                    // They came faster than they were read here. The record still has them.
+                    // The receiver fell behind. The record still has the missed events.
                     Err(RecvError::Lagged(_)) => record.facts("").iter().for_each(|fact| self.hear(fact)),
                     Err(RecvError::Closed) => break,
                 },
@@ -156,7 +162,7 @@ impl Gathered {
         }
     }
 
-    /// Each fact once, in their order.
+    /// Processes one event. Events that were already processed are ignored.
     fn hear(&mut self, fact: &FactLine) {
         if fact.seq <= self.heard {
             return;
@@ -202,7 +208,8 @@ impl Gathered {
         self.due.get_or_insert(quiet.max(now + INCIDENT_TIME));
     }
 
-    /// What a fact is to a person who was not watching; `None`: nothing.
+    /// Returns the alert for an event, or `None` if it needs none. Also tracks what is down and which health
+    /// checks failed.
     fn event(&mut self, fact: &FactLine) -> Option<Event> {
         let path = &fact.path;
         let (what, grave) = match fact.kind() {
@@ -210,7 +217,7 @@ impl Gathered {
             FactKind::TreeEnded => (format!("{path} gave up: {}", condition::cause_of_end(fact)?), true),
             FactKind::Parked => {
                 self.down.insert(path.clone());
-                (format!("{path} is parked: {}", fact.text), true)
+                (format!("{path} is parked: it is down and no longer restarted automatically ({})", fact.text), true)
             }
             FactKind::Ready if self.down.remove(path) => (format!("{path} is up again"), false),
             FactKind::OutOfMemory => (format!("{path} was {}", fact.text), true),
@@ -235,7 +242,8 @@ impl Gathered {
                 }
                 (fact.text.clone(), false)
             }
-            // Of each file that was lost, whichever service is the first to write to it again.
+            // Always report this: it comes once per file, but from whichever service writes first, so it
+            // cannot be matched to the failure.
             FactKind::OutputBack => (fact.text.clone(), false),
             _ => return None,
         };
@@ -251,13 +259,13 @@ impl Gathered {
     }
 }
 
-/// One message about all of them.
+/// Builds one message for all the alerts. The first one that needs action provides the subject.
 fn message(events: &[Event], host: &str) -> Notification {
     let first = events.iter().find(|event| event.grave).or(events.first());
     let Some(first) = first else { return Notification::default() };
     let more = match events.len() {
         1 => String::new(),
-        n => format!(", and {} more", n - 1),
+        n => format!(" (other events: {})", n - 1),
     };
     let mut rows: Vec<(&'static str, String)> = vec![("What", first.what.clone())];
     if events.len() > 1 {
@@ -267,12 +275,12 @@ fn message(events: &[Event], host: &str) -> Notification {
             .map(|event| format!("{}  {}", format::rfc3339(event.at), event.what));
         let mut all: Vec<String> = shown.collect();
         if events.len() > MAX_EVENTS {
-            all.push(format!("and {} more: woodward events", events.len() - MAX_EVENTS));
+            all.push(format!("and {} more; run `woodward events` to see all", events.len() - MAX_EVENTS));
         }
         rows.push(("All", all.join("\n")));
     }
     let help = kinds::find(&first.kind).map(|kind| kind.text.replace("@WOODWARD_PATH@", &first.path));
-    rows.push(("Do", if first.grave { help.unwrap_or_default() } else { "nothing".to_owned() }));
+    rows.push(("Do", if first.grave { help.unwrap_or_default() } else { "No action is needed.".to_owned() }));
     rows.push(("When", format!("{} (reported by {host})", format::rfc3339(first.at))));
     let short = first.what.split(": ").next().unwrap_or(&first.what);
     Notification {
@@ -298,10 +306,10 @@ mod tests {
     fn a_person_is_told_what_needs_one_and_when_it_is_over() {
         let mut gathered = Gathered::default();
         let mut event = |fact: &FactLine| gathered.event(fact).map(|event| event.what);
-        assert_eq!(event(&fact(0, "t/a", "ended", "ended: exit 1")), None, "woodward is at it");
+        assert_eq!(event(&fact(0, "t/a", "ended", "ended: exit 1")), None, "a single crash needs no alert");
         assert_eq!(event(&fact(1, "t/a", "ready", "ready")), None);
-        let parked = event(&fact(2, "t/a", "parked", "parked until a person starts it"));
-        assert_eq!(parked.as_deref(), Some("t/a is parked: parked until a person starts it"));
+        let parked = event(&fact(2, "t/a", "parked", "parked until started manually"));
+        assert_eq!(parked.as_deref(), Some("t/a is parked: it is down and no longer restarted automatically (parked until started manually)"));
         assert_eq!(event(&fact(3, "t/a", "ready", "ready")).as_deref(), Some("t/a is up again"));
         assert_eq!(event(&fact(4, "t/a", "ready", "ready")), None);
         for at in 0..2 {
@@ -341,10 +349,10 @@ mod tests {
         assert_eq!(events, [""; 0]);
         record.fact(fact(clock::wall(), "t/a", "parked", "parked, next retry in 5m"));
         record.keep();
-        // It dies.
+        // Simulate the death of the daemon.
         drop(record);
         let (record, mut gathered, events) = begin();
-        assert_eq!(events, ["t/a is parked: parked, next retry in 5m"]);
+        assert_eq!(events, ["t/a is parked: it is down and no longer restarted automatically (parked, next retry in 5m)"]);
         record.set_told(gathered.heard);
         assert!(gathered.event(&fact(clock::wall(), "t/a", "ready", "ready")).is_some(), "it is up again");
         assert_eq!(begin().2, [""; 0]);
@@ -360,7 +368,7 @@ mod tests {
             grave,
         };
         let message = message(&[event("t/a", false), event("t/b", true)], "gas01");
-        assert_eq!(message.subject, "[woodward gas01] t/b is parked, and 1 more");
+        assert_eq!(message.subject, "[woodward gas01] t/b is parked (other events: 1)");
         let mail = message.mail(&["ops@site".to_owned()], None);
         let (head, body) = mail.split_once("\n\n").expect("head and body");
         assert_eq!(head.matches("Subject: ").count(), 1, "{mail}");

@@ -1,12 +1,13 @@
-//! Tells people what they want to be woken for: by `sendmail -t` or SMTP, and by a webhook as JSON.
+//! Sends alerts to operators: by email (`sendmail -t` or SMTP) and by webhook (JSON).
 //!
-//! Nobody waits for it: [`Post::send`] puts a message into short queues, one for each way, and each way takes its time and
-//! tries again. What does not fit or cannot be delivered is counted, and the next message that gets through says how many
-//! there were.
+//! Sending never blocks. [`Alerter::send`] puts a message into one short queue per channel, and each channel
+//! delivers and retries on its own. Messages that do not fit or cannot be delivered are counted, and the next
+//! delivered message reports that count.
 //!
-//! * [`host`]: what is worth a message on a single host. What a cluster has to say is in `cluster::mail`.
-//! * `notification`: what a message looks like.
-//! * `smtp`, `webhook`: the two transports that use the network.
+//! * [`host`] decides which events on a single host cause an alert. Alerts about a cluster are in
+//!   `cluster::mail`.
+//! * `notification` formats a message.
+//! * `smtp` and `webhook` are the two transports that use the network.
 
 mod address;
 pub mod host;
@@ -30,12 +31,12 @@ use crate::runtime::command;
 use notification::Notification;
 use webhook::Webhook;
 
-/// So many messages may wait for each way.
+/// The number of messages that may be queued per channel.
 const QUEUE: usize = 64;
-/// A delivery has failed if it has not ended after this time.
+/// A delivery attempt fails if it takes longer than this.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
-/// So old a message is when it is tried again; after the last time it is lost. A mail server may be away for as long as its host
-/// needs to start, or somebody to notice.
+/// The ages at which an undelivered message is retried. It is dropped after the last retry. The schedule
+/// covers the time that a mail server needs to reboot, or an operator to notice the outage.
 const RETRY_AT: [Duration; 6] = [
     Duration::from_secs(2),
     Duration::from_secs(17),
@@ -44,43 +45,45 @@ const RETRY_AT: [Duration; 6] = [
     Duration::from_secs(1277),
     Duration::from_secs(3977),
 ];
-/// No pause is longer while several wait: what keeps one from being delivered need not hold for the others.
+/// The longest retry delay while several messages are pending, because what blocks one message may not affect
+/// the others.
 const MAX_DELAY_OF_SEVERAL: Duration = Duration::from_secs(60);
-/// The same is not said twice within this time.
+/// The same alert is not sent twice within this time.
 pub(crate) const REPEAT_AFTER: Duration = Duration::from_secs(600);
 
-/// Where messages go.
+/// The alert settings: where messages are sent, and who sends them.
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
-    /// Addresses; empty: no mail.
+    /// The email recipients. No email is sent if this is empty.
     pub to: Vec<String>,
-    /// Whose mail it is; `None`: sendmail knows.
+    /// The sender address. With `None`, sendmail chooses it, and SMTP uses `woodward@NODE`.
     pub from: Option<String>,
-    /// Program and arguments in front of `-t -i`, e.g. `/usr/sbin/sendmail`.
+    /// The sendmail program and its arguments, such as `/usr/sbin/sendmail`. `-t -i` is appended.
     pub sendmail: Vec<String>,
-    /// `http://` or `https://`; `None`: none.
+    /// The `http://` or `https://` URL of the webhook, if there is one.
     pub webhook: Option<String>,
-    /// This node.
+    /// The name of this node.
     pub node: String,
-    /// Its cluster.
+    /// The name of this node's cluster.
     pub cluster: String,
-    /// A mail server in place of `sendmail`: `smtp://host:25`; `None`: none.
+    /// The URL of a mail server to use instead of `sendmail`, such as `smtp://host:25`.
     pub smtp: Option<String>,
 }
 
-/// Takes messages. Cheap to clone; with the last clone what waits is still delivered, as long as the runtime lives.
+/// Queues alerts for delivery on all channels. It is cheap to clone. After the last clone is dropped, queued
+/// messages are still delivered for as long as the tokio runtime lives.
 #[derive(Clone, Debug)]
 pub struct Post {
-    /// Where they go.
     pub(crate) me: Arc<Settings>,
     channels: Arc<Vec<Channel>>,
     sent: Arc<Mutex<BTreeMap<String, Instant>>>,
     underway: Underway,
 }
 
-/// How many messages are neither delivered nor given up, on all channels.
+/// The number of messages, on all channels, that have been neither delivered nor given up.
 type Underway = Arc<watch::Sender<usize>>;
 
+/// A transport with its queue and its delivery task.
 #[derive(Debug)]
 struct Channel {
     transport: Transport,
@@ -89,7 +92,7 @@ struct Channel {
     delivery: Mutex<Option<JoinHandle<()>>>,
 }
 
-/// How a notification is delivered.
+/// The mechanism that delivers a notification.
 #[derive(Clone)]
 enum Transport {
     Sendmail(Os, Arc<Settings>),
@@ -160,17 +163,17 @@ impl Post {
         });
     }
 
-    /// Whether anybody is told anything.
+    /// Returns whether at least one channel is configured.
     pub fn is_used(&self) -> bool {
         !self.channels.is_empty()
     }
 
-    /// Messages that did not get through so far, on all channels.
+    /// Returns the number of messages that could not be delivered so far, summed over all channels.
     pub fn lost(&self) -> u64 {
         self.channels.iter().map(|way| way.lost.load(Ordering::Relaxed)).sum()
     }
 
-    /// Sends it, unless it repeats what was just said. Returns at once.
+    /// Queues the notification on every channel, unless it repeats a recent one. Does not block.
     pub(crate) fn send(&self, notification: &Notification) {
         {
             let mut sent = lock(&self.sent);
@@ -189,18 +192,18 @@ impl Post {
         }
     }
 
-    /// Resolves when all that was sent is delivered, or given up.
+    /// Resolves when every queued message has been delivered or given up.
     pub(crate) async fn settled(&self) {
         let _ = self.underway.subscribe().wait_for(|count| *count == 0).await;
     }
 
-    /// Nothing more will be sent: waits until what was sent is delivered, `within` at most, and says whether it is. No other
-    /// clone may be left.
+    /// Closes the queues and waits up to `within` for pending deliveries. Returns whether none is left. This
+    /// must be the last clone.
     pub(crate) async fn finish(self, within: Duration) -> bool {
         let Some(channels) = Arc::into_inner(self.channels) else { return false };
         let deliveries: Vec<JoinHandle<()>> =
             channels.into_iter().filter_map(|way| lock(&way.delivery).take()).collect();
-        // With the queues gone each delivery ends after its last message.
+        // Once its queue is dropped, each delivery task exits after its last message.
         let _ = timeout(within, async {
             for delivery in deliveries {
                 let _ = delivery.await;
@@ -211,7 +214,7 @@ impl Post {
     }
 }
 
-/// Addresses whose names may have a comma: `"Doe, Ana" <ana@site>` may come in two parts.
+/// Rejoins addresses that were split at a comma inside a quoted name, such as `"Doe, Ana" <ana@site>`.
 fn whole_addresses(parts: &[String]) -> Vec<String> {
     let mut whole: Vec<String> = Vec::new();
     for part in parts {
@@ -227,24 +230,24 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A message on its way.
+/// A message that has not been delivered yet.
 struct Pending {
     notification: Notification,
-    /// When it was tried for the first time.
+    /// The time of the first delivery attempt.
     since: Instant,
-    /// Who has it already.
+    /// The recipients that already have the message.
     reached: Vec<String>,
 }
 
 /// Why a message was not delivered.
 enum Miss {
-    /// Nobody answers: another message would fare no better.
+    /// The server cannot be reached, so other messages would fail too.
     Away(String),
-    /// This one is not taken, or not now.
+    /// The server rejected this message, permanently or temporarily.
     Refused(String),
 }
 
-/// Delivers notifications in their order until nobody sends any more. One that is refused holds up no other.
+/// Delivers notifications in order until the queue is closed. A rejected message does not delay the others.
 async fn deliver(
     transport: Transport,
     mut notifications: Receiver<Notification>,
@@ -292,14 +295,14 @@ async fn deliver(
             };
             let (way, subject) = (transport.name(), &message.notification.subject);
             tracing::warn!(way, subject, why, "cannot deliver a message");
-            // What the end of the daemon cuts short stays underway: the next one tells it.
+            // A message that fails during shutdown stays in flight, so that the next daemon sends it again.
             if is_last {
                 continue;
             }
             if message.retry_at().is_none() {
                 underway.send_modify(|count| *count -= 1);
                 lost.fetch_add(1, Ordering::Relaxed);
-                tracing::warn!(way, subject, "a message is lost");
+                tracing::warn!(way, subject, "giving up on a message after its last retry");
             } else {
                 waiting.push(message);
             }
@@ -314,7 +317,7 @@ async fn deliver(
             }
             match timeout_at(until, notifications.recv()).await {
                 Ok(Some(another)) => waiting.push(Pending::new(another)),
-                // The daemon ends, and waits for this: once more, and no longer.
+                // The daemon is shutting down and waits for this task, so make only one more attempt.
                 Ok(None) => {
                     is_last = true;
                     sleep(RETRY_AT[0]).await;
@@ -331,7 +334,7 @@ impl Pending {
         Pending { notification, since: Instant::now(), reached: Vec::new() }
     }
 
-    /// `None`: never.
+    /// Returns the time of the next retry, or `None` if no retries are left.
     fn retry_at(&self) -> Option<Instant> {
         let age = self.since.elapsed();
         RETRY_AT.iter().find(|at| **at > age).map(|at| self.since + *at)
@@ -372,7 +375,7 @@ impl Transport {
         }
     }
 
-    /// `reached`: who needs it no more, if it is tried again.
+    /// Makes one delivery attempt. `reached` collects the recipients that a retry can skip.
     #[cfg_attr(
         not(feature = "smtp"),
         allow(unused_variables, reason = "only SMTP delivers to each recipient separately")
@@ -404,8 +407,8 @@ mod tests {
 
     use super::*;
 
-    /// The delivery of one message to a server that is away, its queue, how many were lost, and the server's port: bound, so
-    /// that nobody else gets it.
+    /// Starts delivering one message to an unreachable server. Returns the delivery task, its queue, the loss
+    /// counter, and the server's socket, which stays bound so that no other test gets the port.
     async fn to_nobody() -> (JoinHandle<()>, Sender<Notification>, Arc<AtomicU64>, tokio::net::TcpSocket) {
         let silent = tokio::net::TcpSocket::new_v4().expect("a socket");
         silent.bind("127.0.0.1:0".parse().expect("an address")).expect("a port");
@@ -444,11 +447,12 @@ mod tests {
         let (delivery, queue, _, _port) = to_nobody().await;
         sleep(Duration::from_secs(10 * 60)).await;
         drop(queue);
-        // Longer than an attempt may take, and shorter than the pause that it is in.
+        // This timeout is longer than one attempt may take, but shorter than the current retry delay.
         assert!(timeout(2 * DELIVERY_TIMEOUT, delivery).await.is_ok(), "it has given up");
     }
 
-    /// A webhook that gives this answer to whatever says `bad`, and passes on what it takes.
+    /// Starts a webhook server that responds with `answer` to any message containing `bad`, and forwards the
+    /// messages that it accepts.
     fn particular(answer: &'static str) -> (Transport, std::sync::mpsc::Receiver<String>) {
         use std::io::{BufRead, BufReader, Read, Write};
 

@@ -1,26 +1,27 @@
-//! One message: for somebody who was asleep a minute ago, and for a program.
+//! Formats an alert as an email for operators and as JSON for webhooks.
 
 use serde_json::Value;
 
-/// One message.
+/// One alert message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Notification {
-    /// One line.
+    /// The subject, on a single line.
     pub subject: String,
-    /// Kind of the fact, as in the records.
+    /// The kind of the event that caused the alert, such as `parked`.
     pub kind: String,
-    /// Headline words and what stands behind them.
+    /// The body, as pairs of a label and its text.
     pub rows: Vec<(&'static str, String)>,
-    /// The same may come again and again while nothing changes.
+    /// Whether the same message may be generated repeatedly while nothing changes. Such repeats are
+    /// suppressed.
     pub repeats: bool,
-    /// Messages lost before this one.
+    /// The number of earlier messages that could not be delivered.
     pub lost: u64,
-    /// What a program wants to know of it.
+    /// Additional JSON fields for the webhook.
     pub fields: Value,
 }
 
 impl Notification {
-    /// With head, for `sendmail -t`.
+    /// Returns the email with its headers, as `sendmail -t` expects it.
     pub(crate) fn mail(&self, to: &[String], from: Option<&str>) -> String {
         let mut text = format!("To: {}\n", to.iter().map(|to| address(to)).collect::<Vec<_>>().join(", "));
         if let Some(from) = from {
@@ -43,7 +44,7 @@ impl Notification {
         text
     }
 
-    /// For a webhook. `text` is what chats show.
+    /// Returns the webhook payload. Chat services display its `text` field.
     pub(crate) fn json(&self) -> Value {
         let mut all = self.fields.clone();
         all["kind"] = self.kind.clone().into();
@@ -59,12 +60,12 @@ impl Notification {
     }
 }
 
-/// Fit for a subject: short, and no line of its own.
+/// Makes text safe for a header: cuts it to 200 characters and replaces control characters.
 pub(crate) fn one_line(text: &str) -> String {
     text.chars().take(200).map(|c| if c.is_control() { '?' } else { c }).collect()
 }
 
-/// `Jörg <ops@site>`: the name is text, the address is not.
+/// Formats an address such as `Jörg <ops@site>` for a header. Only the display name is encoded.
 fn address(text: &str) -> String {
     let text = one_line(text);
     match text.rsplit_once('<') {
@@ -75,10 +76,10 @@ fn address(text: &str) -> String {
     }
 }
 
-/// Text as the head of a mail has it: letters beyond ASCII in encoded words (RFC 2047).
+/// Encodes non-ASCII text for an email header, as RFC 2047 encoded words.
 fn in_head(text: &str) -> String {
     const MARKS: (&str, &str) = ("=?UTF-8?Q?", "?=");
-    // A word has at most 75 bytes, and no letter is divided between two.
+    // An encoded word has at most 75 bytes, and a character must not be split between two words.
     const ROOM: usize = 75 - MARKS.0.len() - MARKS.1.len();
     if text.is_ascii() {
         return text.to_owned();

@@ -36,14 +36,14 @@ enum Password {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Encryption {
-    /// TLS from the first byte.
+    /// Uses TLS from the first byte.
     Implicit,
-    /// STARTTLS, or no delivery.
+    /// Uses STARTTLS, and fails if the server does not offer it.
     Required,
-    /// STARTTLS if the server offers it.
+    /// Uses STARTTLS if the server offers it.
     Opportunistic,
-    /// STARTTLS if the server offers it, with any certificate. Mail servers talk to each other this way, and many have a
-    /// self-signed certificate. It is never used with a login.
+    /// Uses STARTTLS if the server offers it, and accepts any certificate. Mail servers talk to each other
+    /// this way, and many have a self-signed certificate. It is never used with a login.
     Unverified,
     Off,
 }
@@ -143,13 +143,15 @@ impl Password {
     }
 }
 
-/// `Operators <ops@site>`: the name is for people, in the head.
+/// Parses the address in a mailbox such as `Operators <ops@site>`. The display name belongs only in the
+/// header.
 fn bare(text: &str) -> Result<lettre::Address, String> {
     let bare = text.rsplit_once('<').map_or(text, |(_, rest)| rest);
     bare.trim().trim_end_matches('>').parse().map_err(|error| format!("{text}: {error}"))
 }
 
-/// The sender if none is set. A node may have a name that no host can have: no server takes a mail from there.
+/// Returns the default sender, `woodward@NODE`. The node name is turned into a valid host name, because
+/// servers reject mail from an invalid one.
 fn woodward_at(node: &str) -> String {
     let host: String =
         node.chars().map(|c| if c.is_ascii_alphanumeric() || c == '.' { c } else { '-' }).collect();
@@ -158,8 +160,8 @@ fn woodward_at(node: &str) -> String {
     if bare(&address).is_ok() { address } else { "woodward@localhost".to_owned() }
 }
 
-/// Sends a mail to all it has not reached. If a server refuses it, each address is tried alone: one that is unknown, or whose
-/// mailbox is full, keeps the message from no other.
+/// Sends the email to all recipients that are not in `reached`. If the server rejects it, each recipient is
+/// tried separately, so that an unknown address or a full mailbox does not affect the others.
 pub(super) async fn send(
     server: &Server,
     me: &Settings,
@@ -171,7 +173,8 @@ pub(super) async fn send(
     let mut to = to.map_err(Miss::Refused)?;
     to.retain(|to| !reached.iter().any(|known| **known == *to.to_string()));
     let sender = bare(&from).map_err(Miss::Refused)?;
-    // `sendmail` adds these; a server need not, and others on the way refuse a mail without them.
+    // `sendmail` adds these headers, but a mail server need not, and later relays may reject mail without
+    // them.
     let head = stamps(clock::wall(), &me.node, sender.domain());
     let text = (head + &notification.mail(&me.to, Some(&from))).replace('\n', "\r\n");
     let envelope = |to: Vec<lettre::Address>| {
@@ -202,7 +205,7 @@ pub(super) async fn send(
     }
 }
 
-/// When a mail was written, and what no other one is called.
+/// Returns the `Date` and `Message-ID` headers.
 fn stamps(at: u64, node: &str, domain: &str) -> String {
     const MONTHS: [&str; 12] =
         ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];

@@ -19,7 +19,7 @@ use crate::store::tls::{Files, Tls};
 /// After this time the next address of the host is tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Where alerts are posted.
+/// The webhook endpoint to which alerts are posted.
 #[derive(Clone)]
 pub(super) struct Webhook {
     place: Place,
@@ -77,7 +77,8 @@ impl Webhook {
     }
 }
 
-/// To the first address that takes a connection: `localhost` is `::1` first, whoever listens there.
+/// Connects to the first address that accepts. For example, `localhost` resolves to `::1` first even if the
+/// server listens only on IPv4.
 async fn connect(
     place: &Place,
     addresses: impl Iterator<Item = SocketAddr>,
@@ -107,7 +108,7 @@ mod tests {
     #[tokio::test]
     async fn a_webhook_is_found_behind_an_address_where_nobody_listens() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-        // Bound, so that nobody else gets it, and nobody listens.
+        // This socket is bound so that no other test gets the port, but it does not listen.
         let silent = tokio::net::TcpSocket::new_v4().expect("a socket");
         silent.bind("127.0.0.1:0".parse().expect("an address")).expect("a port");
         let addresses = [silent.local_addr(), listener.local_addr()].map(|address| address.expect("its own"));

@@ -1,7 +1,8 @@
-//! Who may read a log file: owner, group and mode of what woodward makes, directories too.
+//! Sets the owner, group and mode of the log files and directories that woodward creates.
 //!
-//! What is there already belongs to whoever made it, logrotate for one, and stays as it is; but for a file of woodward's own
-//! user in its own place, so that a tree that now names a group need not wait for the next rotation.
+//! Existing files, such as those created by logrotate, are left unchanged. The exception is a plain file that
+//! woodward's own user owns: it is updated, so that a change in the tree file takes effect before the next
+//! rotation.
 
 use std::fs::{DirBuilder, File, Metadata, Permissions};
 use std::io;
@@ -11,24 +12,25 @@ use std::path::Path;
 use crate::os::{group_number, user_numbers};
 use crate::plan::WorkerPlan;
 
-/// The mode of a log file of which nothing is said.
+/// The default mode of a log file.
 pub(super) const MODE: u32 = 0o640;
 
-/// Names and numbers as the tree has them; whose they are is looked up when a file is made.
+/// The ownership and mode of a log file, as given in the tree file. Names are resolved when a file is
+/// created.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Access {
-    /// `None`: woodward's own user.
+    /// The owner. The default is woodward's own user.
     user: Option<String>,
-    /// `None`: that of the service.
+    /// The group. The default is the service's group.
     group: Option<String>,
     mode: Option<u32>,
-    /// The user of the service, whose group may read its log.
+    /// The user that the service runs as. That user's primary group may read the log.
     reader: Option<String>,
-    /// A group of the service's own.
+    /// The group that the service runs as, if one is set.
     reader_group: Option<String>,
 }
 
-/// Numbers.
+/// A resolved user ID and group ID.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Owner {
     uid: Option<u32>,
@@ -47,7 +49,7 @@ impl Access {
         }
     }
 
-    /// Whether the tree says something of them.
+    /// Returns whether the tree file sets the owner, group or mode.
     pub(super) fn is_given(&self) -> bool {
         self.user.is_some() || self.group.is_some() || self.mode.is_some()
     }
@@ -64,29 +66,32 @@ impl Access {
         Ok(Owner { uid, gid })
     }
 
-    /// The mode with which a file is made: never one that lets more people in than the last.
+    /// Returns the mode for creating a file: the configured mode, else that of the rotated file `before`,
+    /// else the default. A rotation thus never widens access.
     pub(super) fn first_mode(&self, before: Option<&Metadata>) -> u32 {
         self.mode.or(before.map(|file| file.mode() & 0o777)).unwrap_or(MODE)
     }
 
-    /// For a file that has just been made. `before`: the one that was rotated, whose rights it has where the tree says nothing.
+    /// Sets the owner and mode of a newly created file. Anything that the tree file does not set is copied
+    /// from the rotated file `before`.
     pub(super) fn give(&self, file: &File, before: Option<&Metadata>) -> io::Result<()> {
         let owner = self.owner()?;
         let uid = owner.uid.or(before.map(Metadata::uid));
         let gid = before.filter(|_| self.group.is_none()).map(Metadata::gid).or(owner.gid);
         let given = fchown(file, uid, gid);
-        // Not root: the file is the user's own, and its group too. That is an error only for who asked for another.
+        // Without root, changing the owner can fail. That is only an error if the tree file sets an owner or
+        // group.
         if self.user.is_some() || self.group.is_some() {
             given?;
         }
-        // The umask does not count for a mode that somebody has chosen.
+        // Set a chosen mode explicitly, so that the umask does not affect it.
         match self.mode.or(before.map(|file| file.mode() & 0o777)) {
             Some(mode) => file.set_permissions(Permissions::from_mode(mode)),
             None => Ok(()),
         }
     }
 
-    /// For a file that an earlier run has made: only where it is certainly woodward's.
+    /// Sets the owner and mode of a file from an earlier run, but only if the file is certainly woodward's.
     pub(super) fn settle(&self, path: &Path, file: &File) -> io::Result<()> {
         let (there, named) = (file.metadata()?, std::fs::symlink_metadata(path)?);
         let own = nix::unistd::geteuid().as_raw();
@@ -106,7 +111,7 @@ impl Access {
         }
     }
 
-    /// Makes a directory and those above it that are missing. Who may read the file may enter.
+    /// Creates a directory and its missing parents. Users who may read the log file may enter them.
     pub(super) fn make_directory(&self, directory: &Path) -> io::Result<()> {
         if directory.as_os_str().is_empty() || directory.is_dir() {
             return Ok(());

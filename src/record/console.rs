@@ -1,4 +1,5 @@
-//! woodward's own standard output and error: lines of children and facts, the path in front, or JSON.
+//! Writes service output and events to woodward's own standard output and error, either as text prefixed with
+//! the path or as JSON.
 
 use std::io::IsTerminal;
 use std::os::fd::AsFd;
@@ -15,43 +16,43 @@ use super::format::rfc3339;
 use super::stream::Batch;
 use crate::settings::Format;
 
-/// What can be asked of it.
+/// A job for the console thread.
 #[derive(Debug)]
 pub(super) enum Job {
-    /// Lines of a child.
+    /// Writes output lines of a child.
     Lines(Out, Arc<Batch>),
-    /// Facts.
+    /// Writes events.
     Facts(Arc<Vec<FactLine>>),
-    /// A diagnostic of woodward's own, newline included.
+    /// Writes one of woodward's own diagnostics, which includes its newline.
     Own(String),
 }
 
-/// Which of the two.
+/// Selects standard output or standard error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Out {
     Output,
     Error,
 }
 
-/// The console's thread.
+/// The state of the console thread.
 pub(super) struct Console {
     format: Format,
     terminal: bool,
     colour: bool,
-    /// Standard error is the log of a woodward in the background, which nobody else rotates.
+    /// The log file of a detached woodward, if standard error points to it. No other program rotates that
+    /// file.
     log: Option<PathBuf>,
 }
 
-/// File beside the history in which a woodward in the background writes what it would say on standard error.
+/// The name of the file, next to the history, to which a detached woodward writes its standard error.
 pub const LOG: &str = "woodward.log";
-/// The log of a woodward in the background is put aside when it is longer.
+/// The size above which the log of a detached woodward is rotated.
 const MAX_LOG: u64 = 4 << 20;
 
-/// Kinds of facts that say what another one beside them says better.
+/// The kinds of events that the console omits, because an adjacent event reports the same thing better.
 const QUIET: [&str; 5] =
     ["starting", "dragged_along", "report_child_terminated", "report_start_error", "report_shutdown_error"];
 
-/// Whether a person at a terminal wants to see it.
 fn shows(line: &FactLine) -> bool {
     !QUIET.contains(&line.kind.as_str())
 }
@@ -65,7 +66,8 @@ impl Console {
         Console { format, terminal, colour, log }
     }
 
-    /// Copied and emptied: keeper and daemon have it open. What cannot be put aside is written on.
+    /// Rotates the log by copying and truncating it, because both the keeper and the daemon have it open. If
+    /// the copy fails, the log keeps growing.
     fn rotate(&self) {
         let Some(log) = &self.log else { return };
         if std::fs::metadata(log).is_ok_and(|meta| meta.len() > MAX_LOG)
@@ -75,7 +77,7 @@ impl Console {
         }
     }
 
-    /// Whether somebody looks.
+    /// Returns whether standard error is a terminal.
     pub(super) fn is_terminal(&self) -> bool {
         self.terminal
     }
@@ -156,8 +158,8 @@ fn json(text: &mut Vec<u8>, value: &impl serde::Serialize) {
     }
 }
 
-/// Writes all of it and waits for a slow reader, also where somebody has made the descriptor non-blocking. A console that is gone
-/// gets nothing: there is nowhere to say so.
+/// Writes all of `text`, and waits for a slow reader even if the descriptor is non-blocking. Errors are
+/// ignored, because there is nowhere to report them.
 fn write_all(to: &impl AsFd, mut text: &[u8]) {
     while !text.is_empty() {
         match nix::unistd::write(to, text) {

@@ -1,10 +1,14 @@
-//! A thread in front of something that may be slow: files, the journal, the console.
+//! A thread with a bounded queue in front of a destination that may be slow: files, the journal or the
+//! console.
 //!
-//! Each device has its own, so that a paused terminal does not hold the log files up and a hanging disk does not
-//! hold the journal up. Whoever writes never waits: what does not fit into the bounded queue is refused, to be counted
-//! and shown as dropped. Who would rather come again later asks first, and is called when there is room. An idle device
-//! sleeps. While facts come it looks every [`PAUSE`]: to be woken for each of thousands costs more than to write them. Lines are
-//! many at once, and those that wait need memory: they are taken as they come.
+//! * Each destination has its own thread, so that a paused terminal does not delay the log files, and a hung
+//!   disk does not delay the journal.
+//! * Senders never block. A job that does not fit into the queue is refused, and the sender counts it as
+//!   dropped.
+//! * A sender that prefers to retry checks for space first, and is called back when there is space again.
+//! * An idle thread sleeps. While events arrive, it polls every [`POLL_INTERVAL`], because waking up for each
+//!   of thousands of events costs more than writing them. Output lines are handled at once, because they
+//!   arrive in batches and use memory while they wait.
 
 use std::io;
 use std::sync::Arc;
@@ -15,24 +19,24 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-/// Between the last job of a queue and the next look at it, if that was about facts.
+/// How long the thread pauses when its queue is empty after a job with events.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// What a device does.
+/// Performs the jobs of one sink thread.
 pub(super) trait Work: Send + 'static {
-    /// One piece of it.
+    /// One unit of work.
     type Job: Send + 'static;
-    /// Does it; may block.
+    /// Performs a job. This may block.
     fn work(&mut self, job: Self::Job);
-    /// Whether what comes behind this job may wait a moment.
+    /// Returns whether the thread may pause briefly after this job, so that further jobs accumulate.
     fn may_pause_after(_: &Self::Job) -> bool {
         false
     }
-    /// Called when nothing waits.
+    /// Called when the queue is empty.
     fn idle(&mut self) {}
 }
 
-/// The queue of a device. The thread ends when this is dropped.
+/// The sending end of a sink thread's queue. The thread exits when this is dropped.
 #[derive(Debug)]
 pub(super) struct Device<J> {
     queue: Sender<Message<J>>,
@@ -40,24 +44,26 @@ pub(super) struct Device<J> {
     thread: Thread,
 }
 
+/// The fill level of a queue, shared between the senders and the thread.
 #[derive(Debug)]
 struct Account {
-    /// Bytes that may wait.
+    /// The number of bytes that may be queued.
     bound: usize,
-    /// Bytes handed over and not yet dealt with.
+    /// The number of bytes that are queued or being handled.
     waiting: AtomicUsize,
-    /// Somebody found no room.
+    /// Whether a sender found the queue full and waits for the callback.
     wanted: AtomicBool,
 }
 
 enum Message<J> {
     Job(J, usize),
-    /// Everything before it is done.
+    /// Asks for a signal once all earlier jobs are done.
     Flushed(oneshot::Sender<()>),
 }
 
 impl<J: Send + 'static> Device<J> {
-    /// Starts the thread. About `bound` bytes may wait for it. `room` is called there when there is room again for somebody who found none.
+    /// Starts the thread, with a queue of about `bound` bytes. The thread calls `room` when there is space
+    /// again after a sender found the queue full.
     pub(super) fn start(
         name: &str,
         bound: usize,
@@ -74,18 +80,18 @@ impl<J: Send + 'static> Device<J> {
         Ok(Device { queue, account, thread: thread.thread().clone() })
     }
 
-    /// Whether a job would be taken now.
+    /// Returns whether a job would be accepted now. If not, the callback runs once there is space.
     pub(super) fn has_room(&self) -> bool {
         let full = || self.account.waiting.load(Ordering::SeqCst) > self.account.bound;
         if !full() {
             return true;
         }
         self.account.wanted.store(true, Ordering::SeqCst);
-        // Looked at again: it may have become empty before it saw that it is wanted.
+        // Check again, because the thread may have drained the queue before it saw the flag.
         !full()
     }
 
-    /// Hands over a job of so many bytes; `false`: there is no room, it is dropped.
+    /// Queues a job of `bytes` bytes. Returns `false` and drops the job if the queue is full.
     pub(super) fn send(&self, job: J, bytes: usize) -> bool {
         if self.account.waiting.load(Ordering::SeqCst) > self.account.bound {
             return false;
@@ -99,10 +105,10 @@ impl<J: Send + 'static> Device<J> {
         taken
     }
 
-    /// Resolves when everything handed over so far is done.
+    /// Resolves when all jobs queued so far are done.
     pub(super) fn flushed(&self) -> oneshot::Receiver<()> {
         let (done, flushed) = oneshot::channel();
-        // A thread that is gone drops `done`, which resolves `flushed` too.
+        // If the thread has exited, `done` is dropped, which also resolves `flushed`.
         let _ = self.queue.send(Message::Flushed(done));
         self.thread.unpark();
         flushed

@@ -1,10 +1,12 @@
-//! woodward's own diagnostics: what `tracing::warn!` and its like say anywhere in the house or below it.
+//! The `tracing` subscriber for woodward's own diagnostics, including those of its dependencies.
 //!
-//! The subscriber is [`Diagnostics`]: it makes a record of the journal's native protocol out of an event, and puts it into
-//! the queue of the journal's device. It says it on standard error as well when somebody looks or there is no journal.
+//! [`Diagnostics`] turns each `tracing` event into a record of the journal's native protocol and queues it
+//! for the journal thread. It also prints the event on standard error if that is a terminal or there is no
+//! journal.
 //!
-//! The crate `tracing-journald` has no part in it: it writes from the thread that records, to a socket that blocks, and
-//! says nothing of records that were refused. Nobody but the device may wait for journald, and what is lost is counted.
+//! The `tracing-journald` crate is not used, because it writes to a blocking socket from the calling thread
+//! and does not report refused records. Only the journal thread may wait for journald, and lost records must
+//! be counted.
 
 use std::fmt::Write;
 use std::sync::Arc;
@@ -20,17 +22,17 @@ use super::device::Device;
 use super::journal::{self, put};
 use crate::settings;
 
-/// Where they go.
+/// The subscriber, with the destinations of the diagnostics.
 #[derive(Debug)]
 pub(super) struct Diagnostics {
-    /// `None`: there is no journal.
+    /// The journal's queue, or `None` if there is no journal.
     journal: Option<ToJournal>,
-    /// `None`: nobody looks.
+    /// The console's queue, or `None` if diagnostics are not printed.
     console: Option<Arc<Device<console::Job>>>,
     level: LevelFilter,
 }
 
-/// The journal's queue, and the count of what that does not take.
+/// The journal's queue, and the counter of the records that it refused.
 pub(super) type ToJournal = (Arc<Device<journal::Job>>, Arc<AtomicU64>);
 
 impl Diagnostics {
@@ -89,13 +91,13 @@ impl Subscriber for Diagnostics {
         if let Some(console) = &self.console {
             let text = format!("woodward: {word}: {message}{others}\n");
             let bytes = text.len();
-            // A console that takes no more is no archive; the journal counts.
+            // Lines that the console drops are not counted, because only the journal is meant to be complete.
             console.send(console::Job::Own(text), bytes);
         }
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {
-        // None is enabled.
+        // Spans are never enabled, so the ID does not matter.
         Id::from_u64(1)
     }
 
@@ -108,11 +110,11 @@ impl Subscriber for Diagnostics {
     fn exit(&self, _: &Id) {}
 }
 
-/// The fields of an event on their way into a record.
+/// Collects the fields of a `tracing` event for the journal and the console.
 struct Fields {
     record: Vec<u8>,
     message: String,
-    /// ` name=value`.
+    /// All fields except the message, as ` name=value` pairs for the console.
     others: String,
 }
 

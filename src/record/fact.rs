@@ -1,8 +1,9 @@
-//! A fact as it is recorded: what the engine or a worker said, with names and wall-clock time.
+//! The recorded form of an event, with paths, wall-clock time and a readable text.
 //!
-//! This is the one place that puts facts into words. The engine's [`Fact`] knows paths as numbers and time as its own
-//! clock; the [`FactContext`] translates both, the [`Extras`] add what only the kernel knows (pid, probe, the text of a
-//! spawn error, who asked). What did not come from the engine is a [`FactLine::note`].
+//! This is the only module that puts the engine's events into words. A [`Fact`] has numeric paths and the
+//! engine's clock, and [`FactContext`] translates both. [`Extras`] adds what only the dispatcher knows, such
+//! as the PID, the probe, a spawn error or the requester. Events that do not come from the engine are created
+//! with [`FactLine::note`].
 
 use std::time::Duration;
 
@@ -17,72 +18,74 @@ use super::format::{self, leaf, span};
 use super::kinds::FactKind;
 use crate::plan::{Probe, WorkerPlan, container};
 
-/// One line of `events`, one step of `why`, one row of the history.
+/// A recorded event: one line of `woodward events`, one step of `woodward why`, and one line of the history.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FactLine {
-    /// Grows by one with each fact of this daemon.
+    /// The sequence number, which increases by one with each event.
     pub seq: u64,
-    /// Milliseconds since 1970, UTC.
+    /// The time, in milliseconds since 1970 (UTC).
     pub at: u64,
-    /// The chain of cause and effect it belongs to.
+    /// The incident, or chain of cause and effect, that the event belongs to.
     pub incident: u64,
-    /// Whom it is about.
+    /// The path of the child that the event is about.
     pub path: String,
-    /// Which attempt; 0 when none.
+    /// The generation of the child, or 0 if there is none.
     pub generation: u64,
-    /// What kind, e.g. `ended`, `restart`, `ready`: snake_case names of the engine's facts and the workers' notes.
+    /// The kind of event in snake_case, such as `ended`, `restart` or `ready`.
     pub kind: String,
-    /// The clause a person reads: `ended: SIGKILL, not sent by woodward`.
+    /// The description for operators, such as `ended: SIGKILL, not sent by woodward`.
     pub text: String,
-    /// Everything else of it, by name (`exit`, `reason`, `strategy`, `others`, `count`, `with`, `until`, `pid`, ...).
+    /// Further details by name, such as `exit`, `reason`, `strategy`, `count`, `until` or `pid`.
     #[serde(default, skip_serializing_if = "serde_json::Map::is_empty")]
     pub fields: Map<String, Value>,
 }
 
-/// What the texts of ends begin with.
+/// The text prefixes that [`FactLine::outcome`] strips.
 const ENDED: &str = "ended: ";
 const START_FAILED: &str = "start failed: ";
 const TREE_ENDED: &str = "tree ended: ";
 
-/// Its name in version 0.1.
+/// The name of `FactContext` in version 0.1.
 #[doc(hidden)]
 pub use FactContext as Scene;
 
-/// The moment of a fact, and how its paths are spelled.
+/// Translates the engine's clock and path IDs for one event.
 pub struct FactContext<'a> {
-    /// Wall clock: milliseconds since 1970, UTC.
+    /// The wall-clock time, in milliseconds since 1970 (UTC).
     pub at: u64,
-    /// The same moment on the engine's clock.
+    /// The same instant on the engine's clock.
     pub now: Time,
-    /// Spells out a path; of `woodward_engine::Engine::path`.
+    /// Returns the full path for an ID, as `woodward_engine::Engine::path` does.
     pub path: &'a dyn Fn(PathId) -> String,
 }
 
-/// What the kernel knows besides. Each fact takes what it needs; `Extras::default()` is always good enough.
+/// Details that the dispatcher knows but the engine does not. Each event uses the fields that it needs, and
+/// `Extras::default()` is always valid.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Extras<'a> {
-    /// The child's plan: probe, stop command and signal.
+    /// The child's plan, for its probe, stop command and stop signal.
     pub worker: Option<&'a WorkerPlan>,
-    /// `Started`: the process.
+    /// For `Started`: the PID of the process.
     pub pid: Option<i32>,
-    /// `Started`: how long its back-off was.
+    /// For `Started`: the backoff delay before this start.
     pub backoff: Option<Duration>,
-    /// `Ready`: how long readiness had to hold.
+    /// For `Ready`: how long the probe had to keep succeeding.
     pub settle: Duration,
-    /// `StartFailed` by lateness: the time it had.
+    /// For a `StartFailed` that timed out: the timeout.
     pub within: Option<Duration>,
-    /// `StartFailed`: why, the part after `cannot start PATH: `. `Ended`: the cause, if it is known. `Sick`: the last miss.
+    /// An error text. For `StartFailed` it is the part after `cannot start PATH: `, for `Ended` the cause if
+    /// it is known, and for `Sick` the last failed check.
     pub error: Option<&'a str>,
-    /// Who asked, for what a person did.
+    /// For a manual action: the operator who requested it.
     pub who: Option<&'a Who>,
-    /// `ByApply`: the keys of the tree file that differ.
+    /// For `ByApply`: the keys of the tree file that changed.
     pub changed: &'a [String],
-    /// `Ended`: the signal a person had sent it last.
+    /// For `Ended`: the last signal that an operator sent to the process.
     pub by_hand: Option<i32>,
 }
 
 impl FactLine {
-    /// A fact of the engine in words. Its `seq` is filled in when it is recorded.
+    /// Converts an engine event into its recorded form. `seq` is assigned when it is recorded.
     pub fn of(fact: &Fact, scene: &FactContext<'_>, extras: &Extras<'_>) -> FactLine {
         let path = (scene.path)(fact.path);
         let mut writer = FactWriter { fact, scene, extras, path: &path, fields: Map::new() };
@@ -101,29 +104,31 @@ impl FactLine {
         }
     }
 
-    /// Something that did not come from the engine: a hook that failed, leftovers that were killed, a worker that
-    /// panicked. `kind` is one word in snake_case, `text` one clause in the tone of the others.
+    /// Creates an event that does not come from the engine, such as a failed hook, killed leftover processes
+    /// or a worker panic. `kind` is a snake_case name, and `text` is one clause in the style of the other
+    /// events.
     pub fn note(at: u64, incident: u64, path: &str, generation: u64, kind: &str, text: String) -> FactLine {
         let (path, kind) = (path.to_owned(), kind.to_owned());
         FactLine { seq: 0, at, incident, path, generation, kind, text, fields: Map::new() }
     }
 
-    /// Its kind, to tell one from another by.
+    /// Returns the kind as an enum.
     pub fn kind(&self) -> FactKind {
         FactKind::from(self.kind.as_str())
     }
 
-    /// Whether it is of this kind.
+    /// Returns whether the event is of this kind.
     pub fn is(&self, kind: FactKind) -> bool {
         self.kind == kind.name()
     }
 
-    /// How it ended, or why it did not start: the text without what the kind says already.
+    /// Returns the text without its prefix: how the child exited, or why it did not start.
     pub fn outcome(&self) -> &str {
         self.text.strip_prefix(self.prefix()).unwrap_or(&self.text)
     }
 
-    /// The end alone, without what is known about it besides; `None`: nobody knows it.
+    /// Like [`FactLine::outcome`], but without the remark after a semicolon. Returns `None` for an exit that
+    /// was not observed.
     pub fn end(&self) -> Option<&str> {
         self.text.strip_prefix(self.prefix())?.split(';').next()
     }
@@ -137,12 +142,12 @@ impl FactLine {
         }
     }
 
-    /// Whether it is one of OTP's reports: the facts beside it say the same to people.
+    /// Returns whether this is an OTP-style report, which repeats other events.
     pub fn is_report(&self) -> bool {
         self.kind.starts_with("report_")
     }
 
-    /// Whether it tells what became of a failover group.
+    /// Returns whether the event is about the state of a failover group.
     pub fn is_of_group(&self) -> bool {
         self.kind.starts_with("group_")
     }
@@ -153,12 +158,12 @@ impl FactLine {
         self
     }
 
-    /// A field that is a number.
+    /// Returns a numeric field.
     pub fn number(&self, name: &str) -> Option<u64> {
         self.fields.get(name)?.as_u64()
     }
 
-    /// Notes who wanted it, and why.
+    /// Adds the operator who made the request, and their comment.
     pub fn wanted_by(self, who: &Who) -> FactLine {
         let fact = self.with("by", who.by.clone());
         match &who.text {
@@ -167,24 +172,24 @@ impl FactLine {
         }
     }
 
-    /// `by ana: "mirror is being moved"`: the person who wanted it, and why, if that was said.
+    /// Returns the requester and their comment, such as `by ana: "mirror is being moved"`.
     pub fn by_whom(&self) -> String {
         let who = |by: &str| Who { by: by.to_owned(), text: self.word("text").map(str::to_owned) };
         self.word("by").map_or_else(|| "by an operator".to_owned(), |by| format!("by {}", who(by)))
     }
 
-    /// A field that is a text.
+    /// Returns a string field.
     pub fn word(&self, name: &str) -> Option<&str> {
         self.fields.get(name)?.as_str()
     }
 
-    /// A field that says yes.
+    /// Returns a boolean field, or `false` if it is missing.
     pub fn flag(&self, name: &str) -> bool {
         self.fields.get(name).and_then(Value::as_bool).unwrap_or(false)
     }
 }
 
-/// What is waited for, as a person reads it: `tcp 127.0.0.1:3205`, `"ACS Logger is running"`.
+/// Describes what a probe waits for, such as `tcp 127.0.0.1:3205` or `"ACS Logger is running"`.
 pub fn probe(probe: &Probe) -> String {
     match probe {
         Probe::Notify => "notify".to_owned(),
@@ -200,12 +205,12 @@ pub fn probe(probe: &Probe) -> String {
     }
 }
 
-/// OTP's word for a strategy.
+/// Returns the OTP name of a strategy.
 pub fn strategy(strategy: Strategy) -> &'static str {
     strategy.name()
 }
 
-/// The tree file's word for what giving up means.
+/// Returns the value of the `exhausted` key as it is written in a tree file.
 fn exhausted(then: Exhausted) -> &'static str {
     match then {
         Exhausted::Escalate => "escalate",
@@ -216,7 +221,7 @@ fn exhausted(then: Exhausted) -> &'static str {
     }
 }
 
-/// The decision to restart, in one clause; `along` names those who go along.
+/// Describes a restart decision in one clause. `along` names the siblings that also restart.
 pub(super) fn restart_clause(line: &FactLine, along: &str) -> String {
     let count = line.number("count").unwrap_or(0);
     let account = if count == 0 {
@@ -235,7 +240,7 @@ pub(super) fn restart_clause(line: &FactLine, along: &str) -> String {
     }
 }
 
-/// One fact on its way into words.
+/// Builds the text and the fields of one event.
 struct FactWriter<'a> {
     fact: &'a Fact,
     scene: &'a FactContext<'a>,
@@ -249,12 +254,13 @@ impl FactWriter<'_> {
         self.fields.insert(name.to_owned(), value.into());
     }
 
-    /// Notes the moment and says how far off it is.
+    /// Stores the `until` field and returns the remaining time as text.
     fn put_until(&mut self, until: Option<Time>) -> Option<String> {
         let left = until?.since(self.scene.now);
         let ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
         self.put("until", self.scene.at.saturating_add(ms));
-        // What a person set is told as it was set, though a moment of it has passed.
+        // Round to seconds, so that a duration set by an operator is shown as it was given although a moment
+        // has passed.
         let rounded = if ms < 10_000 { left } else { Duration::from_secs((ms + 500) / 1000) };
         Some(span(rounded))
     }
@@ -270,7 +276,8 @@ impl FactWriter<'_> {
         text
     }
 
-    /// ` by ana: "mirror is being moved"`, if somebody asked.
+    /// Stores the requester, if there is one, and returns a suffix such as
+    /// ` by ana: "mirror is being moved"`.
     fn by(&mut self) -> String {
         let Some(who) = self.extras.who.filter(|who| !who.by.is_empty()) else { return String::new() };
         self.put("by", who.by.clone());
@@ -352,7 +359,7 @@ impl FactWriter<'_> {
         }
     }
 
-    /// `restarted by apply: command changed`.
+    /// Describes the effect of an apply, such as `restarted by apply: command changed`.
     fn by_apply(&mut self, what: ByApply) -> (FactKind, String) {
         let keys = self.extras.changed;
         if !keys.is_empty() {
@@ -474,20 +481,20 @@ impl FactWriter<'_> {
     fn asked(&mut self, within: Option<Duration>) -> String {
         let time = match within {
             Some(time) => span(time),
-            None => "no time limit".to_owned(),
+            None => "none".to_owned(),
         };
         if let Some(within) = within {
             self.put("within_ms", u64::try_from(within.as_millis()).unwrap_or(u64::MAX));
         }
         let Some(worker) = self.extras.worker.filter(|worker| !worker.task) else {
-            // A supervisor or a task, which gets no signal.
-            return within.map_or("asked to stop".to_owned(), |_| format!("asked to stop: {time}"));
+            // Supervisors and tasks get no signal.
+            return within.map_or("asked to stop".to_owned(), |_| format!("asked to stop: timeout {time}"));
         };
         let signal = format::signal(worker.stop.signal);
         self.put("signal", signal.clone());
         match worker.stop.command.as_ref().and_then(|command| command.first()) {
-            Some(program) => format!("asked to stop: {program}, then {signal}, {time}"),
-            None => format!("asked to stop: {signal}, {time}"),
+            Some(program) => format!("asked to stop: {program}, then {signal}, timeout {time}"),
+            None => format!("asked to stop: {signal}, timeout {time}"),
         }
     }
 
@@ -531,7 +538,7 @@ impl FactWriter<'_> {
                 let text = match exit {
                     Exit::Reason(Reason::FailedStart) => "could not be started".to_owned(),
                     Exit::Reason(Reason::NotReady) => "was not ready in time".to_owned(),
-                    Exit::Reason(Reason::Sick) => "hung".to_owned(),
+                    Exit::Reason(Reason::Sick) => "failed its health check".to_owned(),
                     _ => format!("ended with {ended}"),
                 };
                 ("essential", format!("its essential child {text}"))
@@ -656,12 +663,12 @@ mod tests {
         fn extras(worker: &WorkerPlan) -> Extras<'_> {
             Extras { worker: Some(worker), ..Extras::default() }
         }
-        check(2, asked, &extras(&worker), "asked to stop: SIGTERM, 10s");
-        check(2, What::Asked { within: None }, &extras(&worker), "asked to stop: SIGTERM, no time limit");
+        check(2, asked, &extras(&worker), "asked to stop: SIGTERM, timeout 10s");
+        check(2, What::Asked { within: None }, &extras(&worker), "asked to stop: SIGTERM, timeout none");
         worker.stop.command = Some(vec!["acsStopManager".to_owned(), "2".to_owned()]);
-        check(2, asked, &extras(&worker), "asked to stop: acsStopManager, then SIGTERM, 10s");
+        check(2, asked, &extras(&worker), "asked to stop: acsStopManager, then SIGTERM, timeout 10s");
         worker.task = true;
-        check(2, asked, &extras(&worker), "asked to stop: 10s");
+        check(2, asked, &extras(&worker), "asked to stop: timeout 10s");
     }
 
     #[test]

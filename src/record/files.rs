@@ -1,9 +1,12 @@
-//! The devices of everything that goes to disk: one for the history, one for the log files of each mounted file system, so
-//! that a disk that hangs holds up no other.
+//! Writes to disk. There is one thread for the history, and one for the log files on each mounted file
+//! system, so that a hung disk does not delay the others.
 //!
-//! A full disk stops nothing: lines that cannot be written are dropped and counted, which is said once as a fact, and again in the
-//! file when it can be written. Facts are few, and those of the time without a disk matter most: they wait in memory. Every further
-//! batch tries again.
+//! A full disk stops nothing:
+//!
+//! * Lines that cannot be written are dropped and counted. This is reported once as an event, and again in
+//!   the file when it is writable.
+//! * Events are kept in memory, because there are few of them and those during an outage matter most.
+//! * Every later batch tries the disk again.
 
 use std::io;
 use std::sync::Arc;
@@ -16,60 +19,62 @@ use super::recent::Earlier;
 use super::rotate::{Rotating, Unwritten};
 use super::stream::Batch;
 
-/// What can be asked of it.
+/// A job for a file writer thread.
 #[derive(Debug)]
 pub(super) enum Job {
-    /// Lines of a child to its file.
+    /// Appends lines of a child to its log file.
     Lines(Arc<Share>, Arc<Batch>),
-    /// It may have been moved.
+    /// Reopens a log file if it has been moved or deleted.
     Look(Arc<LogFile>),
-    /// Facts to the history, as it has them.
+    /// Appends encoded events to the history.
     Facts(Vec<u8>),
-    /// Facts of earlier daemons, oldest first: those that it did not write in time go to the history.
+    /// Appends those events of earlier daemons, given oldest first, that are still missing from the history.
     Earlier(Vec<Earlier>),
 }
 
-/// A file, and what it has missed.
+/// A log file that counts the lines it could not write, and notes the loss once it is writable again.
 #[derive(Debug)]
 pub(super) struct Guarded {
     pub(super) file: Rotating,
-    /// Lines since the last that was written; while there are any, trouble has been said.
+    /// The number of lines lost since the last successful write. If it is not zero, the failure has been
+    /// reported.
     missed: u64,
-    /// So many of them are said in the file: it may have had room for that word and no more.
+    /// How many of the lost lines are already noted in the file. There may have been space for that notice
+    /// and nothing else.
     told: u64,
-    /// What the system said last.
+    /// The last error from the operating system.
     pub(super) error: String,
 }
 
-/// The history, and what waits for it.
+/// The history file, and the events that wait to be written to it.
 #[derive(Debug)]
 struct History {
     file: Rotating,
-    /// Lines that could not be written yet, oldest first.
+    /// The encoded events that could not be written yet, oldest first.
     waiting: Vec<u8>,
-    /// So many bytes of them are kept.
+    /// The maximum size of the backlog in bytes.
     bound: usize,
-    /// Facts for which there was no room there either.
+    /// The number of events that were dropped from the backlog.
     lost: u64,
-    /// The last append failed, and that has been said.
+    /// Whether the last append failed. The failure has then been reported.
     fails: bool,
 }
 
-/// The files' thread.
+/// The state of a file writer thread.
 pub(super) struct Files {
     history: Option<History>,
-    /// Facts were written since the last sync.
+    /// Whether events were written since the last sync.
     dirty: bool,
     back: Back,
 }
 
 impl Files {
-    /// For log files.
+    /// Creates a writer for log files.
     pub(super) fn new(back: Back) -> Files {
         Files { history: None, dirty: false, back }
     }
 
-    /// For the history; so many bytes may wait for it.
+    /// Creates the writer for the history, with a backlog of at most `bound` bytes.
     pub(super) fn of_history(file: Rotating, bound: usize, back: Back) -> Files {
         let history = History { file, waiting: Vec::new(), bound, lost: 0, fails: false };
         Files { history: Some(history), dirty: false, back }
@@ -120,7 +125,8 @@ impl Files {
 }
 
 impl History {
-    /// Appends facts behind those that wait. What is to be said of it, and as which kind of fact.
+    /// Appends the backlog and then `facts`. If writing starts or stops failing, returns the kind and text of
+    /// the event that reports it.
     fn append(&mut self, facts: Vec<u8>) -> Option<(&'static str, String)> {
         let mut lines = std::mem::take(&mut self.waiting);
         match lines.is_empty() {
@@ -129,7 +135,7 @@ impl History {
         }
         let mut result = self.file.append(&lines);
         if result.as_ref().is_err_and(|unwritten| unwritten.error.kind() == io::ErrorKind::NotFound) {
-            // There was no room for its directory, or somebody has removed it.
+            // The directory was removed, or there was no space to create it.
             let made = self.file.path().parent().map_or(Ok(()), history::make);
             let made = made.map_err(|error| Unwritten { written: 0, error });
             result = made.and_then(|()| self.file.append(&lines));
@@ -161,11 +167,11 @@ impl History {
         }
     }
 
-    /// The newest of them, as many as there is room for.
+    /// Stores `lines` as the backlog, and drops the oldest if they exceed its size.
     fn keep(&mut self, mut lines: Vec<u8>) {
         if lines.len() > self.bound {
             let from = lines.len() - self.bound;
-            // Room for the next ones, too: else each of them would move all that wait.
+            // Drop an extra eighth, so that not every further event has to move the whole backlog.
             let from = (from + self.bound / 8).min(lines.len());
             let end = memchr::memchr(b'\n', &lines[from..]).map_or(lines.len(), |at| from + at + 1);
             self.lost += memchr::memchr_iter(b'\n', &lines[..end]).count() as u64;
@@ -193,22 +199,22 @@ impl Work for Files {
 
     fn idle(&mut self) {
         if let Some(history) = self.history.as_mut().filter(|_| self.dirty) {
-            // What it cannot do is said by the next append.
+            // If the disk has a problem, the next append reports it.
             let _ = history.file.sync();
         }
         self.dirty = false;
     }
 }
 
-/// What became of an append.
+/// The result of appending lines to a log file.
 pub(super) enum Outcome {
     Fine,
-    /// So many were not written; the first time in a row, or not.
+    /// `missed` lines were not written. `first` is set if the previous append succeeded.
     Fails {
         missed: u64,
         first: bool,
     },
-    /// Written, after so many were not.
+    /// The lines were written, after `missed` earlier lines were lost.
     Back {
         missed: u64,
     },
@@ -223,7 +229,8 @@ impl Guarded {
         self.file.path().display().to_string()
     }
 
-    /// Appends, after a word about what was missed before. `goes_on`: see [`Rotating::append_to`].
+    /// Appends `bytes`, preceded by a notice from `word` if earlier lines were lost. For `goes_on`, see
+    /// [`RotatingFile::append_partial`].
     pub(super) fn append(
         &mut self,
         bytes: &[u8],
@@ -252,7 +259,7 @@ impl Guarded {
             Err(Unwritten { written, error }) => {
                 let done = memchr::memchr_iter(b'\n', &bytes[..written]).count() as u64;
                 self.error = plain(&error);
-                // The beginning of a long line is a line that will be missing.
+                // Losing the beginning of a long line counts as one lost line.
                 let lost = lines.saturating_sub(done).max(1);
                 self.missed += lost;
                 Outcome::Fails { missed: lost, first: missed == 0 }
@@ -261,7 +268,7 @@ impl Guarded {
     }
 }
 
-/// `No space left on device`, without `(os error 28)`.
+/// Returns an error's message without the `(os error 28)` suffix.
 fn plain(error: &io::Error) -> String {
     let text = error.to_string();
     text.split(" (os error").next().unwrap_or_default().to_owned()
@@ -314,7 +321,7 @@ mod tests {
         std::fs::create_dir(&path).expect("in the way");
         assert!(matches!(file.append(b"one\n", 1, false, word), Outcome::Fails { missed: 1, first: true }));
         std::fs::remove_dir(&path).expect("away");
-        // A disk with two pages, of which one is left.
+        // Simulate a disk with two pages, of which one is free.
         nix::unistd::mkfifo(&path, nix::sys::stat::Mode::S_IRWXU).expect("a pipe");
         let mut disk = std::fs::File::options().read(true).write(true).open(&path).expect("open");
         nix::fcntl::fcntl(&disk, nix::fcntl::FcntlArg::F_SETPIPE_SZ(8192)).expect("a small one");

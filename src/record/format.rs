@@ -1,4 +1,4 @@
-//! How times, signals and ends are spelled, wherever woodward speaks to people.
+//! Formats times, signals and exit statuses for all messages, and splits paths.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -7,7 +7,8 @@ use woodward_engine::Exit;
 
 pub use crate::diagnostic::durations::{about, span};
 
-/// The time of day of a moment (milliseconds since 1970, UTC), `zone` seconds east of Greenwich: `03:12:40`.
+/// Returns the time of day, such as `03:12:40`. `at` is in milliseconds since 1970 (UTC), and `zone` is the
+/// UTC offset in seconds.
 pub fn clock(at: u64, zone: i32) -> String {
     let seconds = (i64::try_from(at / 1000).unwrap_or(0) + i64::from(zone)).rem_euclid(86_400);
     format!("{:02}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60)
@@ -18,36 +19,36 @@ pub(crate) fn line_clock(at: u64, zone: i32) -> String {
     if at == 0 { "--:--:--".to_owned() } else { clock(at, zone) }
 }
 
-/// As [`clock`], with milliseconds: `03:12:40.118`.
+/// Like [`clock`], but with milliseconds: `03:12:40.118`.
 pub fn clock_ms(at: u64, zone: i32) -> String {
     format!("{}.{:03}", clock(at, zone), at % 1000)
 }
 
-/// The day of a moment: `2026-11-21`.
+/// Returns the date, such as `2026-11-21`.
 pub fn day(at: u64, zone: i32) -> String {
     let local = i64::try_from(at / 1000).unwrap_or(0) + i64::from(zone);
     let time = std::time::UNIX_EPOCH + Duration::from_secs(u64::try_from(local).unwrap_or(0));
     humantime::format_rfc3339_seconds(time).to_string().chars().take(10).collect()
 }
 
-/// RFC 3339 with the offset of the zone: `2026-11-21T03:12:40.118+01:00`.
+/// Returns an RFC 3339 timestamp with a UTC offset, such as `2026-11-21T03:12:40.118+01:00`.
 pub fn stamp(at: u64, zone: i32) -> String {
     let (sign, minutes) = (if zone < 0 { '-' } else { '+' }, zone.unsigned_abs() / 60);
     format!("{}T{}{sign}{:02}:{:02}", day(at, zone), clock_ms(at, zone), minutes / 60, minutes % 60)
 }
 
-/// RFC 3339, UTC, milliseconds.
+/// Returns an RFC 3339 timestamp in UTC, with milliseconds.
 pub fn rfc3339(at: u64) -> String {
     humantime::format_rfc3339_millis(std::time::UNIX_EPOCH + Duration::from_millis(at)).to_string()
 }
 
-/// The way back; `None` if it is no such time.
+/// Parses an RFC 3339 timestamp in UTC into milliseconds since 1970. Returns `None` if it is invalid.
 pub fn from_rfc3339(text: &str) -> Option<u64> {
     let since = humantime::parse_rfc3339(text).ok()?.duration_since(std::time::UNIX_EPOCH).ok()?;
     u64::try_from(since.as_millis()).ok()
 }
 
-/// `SIGTERM`, or `signal 64` for one without a name.
+/// Returns the name of a signal, such as `SIGTERM`, or `signal 64` if it has none.
 pub fn signal(number: i32) -> String {
     match nix::sys::signal::Signal::try_from(number) {
         Ok(signal) => signal.as_str().to_owned(),
@@ -55,7 +56,7 @@ pub fn signal(number: i32) -> String {
     }
 }
 
-/// How a process ended: `exit 1`, `SIGKILL`, an OTP reason, or `not known`.
+/// Describes an exit status: `exit 1`, `SIGKILL`, an OTP exit reason, or `not known`.
 pub fn exit(exit: Exit) -> String {
     match exit {
         Exit::Code(code) => format!("exit {code}"),
@@ -65,11 +66,11 @@ pub fn exit(exit: Exit) -> String {
     }
 }
 
-/// Text of a service as a terminal may get it: letters as they came, colours left out, and no control character that could
-/// steer the terminal.
+/// Makes a service's output safe for a terminal. Colour codes are removed, and other control characters
+/// except tabs are replaced.
 pub fn printable(text: &str) -> Cow<'_, str> {
     let steers = |c: char| c.is_control() && c != '\t';
-    // Half of a line end of other systems.
+    // Remove the carriage return of a CRLF line ending.
     let text = text.trim_end_matches('\r');
     if !text.contains(steers) {
         return Cow::Borrowed(text);
@@ -91,17 +92,17 @@ pub fn printable(text: &str) -> Cow<'_, str> {
     Cow::Owned(out)
 }
 
-/// The last part of a path.
+/// Returns the last component of a path.
 pub fn leaf(path: &str) -> &str {
     path.rsplit_once('/').map_or(path, |(_, leaf)| leaf)
 }
 
-/// The supervisor's part of a path; `None` for a root.
+/// Returns the path of the supervisor, or `None` for a root.
 pub fn parent(path: &str) -> Option<&str> {
     path.rsplit_once('/').map(|(parent, _)| parent)
 }
 
-/// Whether `path` is `above` or below it. Everything is below `""`.
+/// Returns whether `path` equals `above` or is below it. Every path is below the empty path.
 pub fn is_within(path: &str, above: &str) -> bool {
     above.is_empty() || path.strip_prefix(above).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }

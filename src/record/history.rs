@@ -1,11 +1,11 @@
-//! The history: facts on disk, one JSON line each, written behind by the files' thread.
+//! The history: events on disk, one JSON object per line, written asynchronously by the file writer thread.
 //!
 //! ```text
 //! {"crc":"9b1c5d02","fact":{"seq":17,"at":1795230760118,...}}
 //! ```
 //!
-//! The sum (CRC-32) is over the bytes of the fact. A line that is torn or damaged is skipped: a power cut costs the
-//! facts of its last moment and nothing else. `history.jsonl` is rotated by size, so it is bounded too.
+//! The CRC-32 checksum covers the bytes of the event. Incomplete or damaged lines are skipped, so a power cut
+//! loses only the last moment's events. `history.jsonl` is rotated by size.
 
 use std::fs::{DirBuilder, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -20,20 +20,21 @@ use super::recent;
 use super::rotate::Rotating;
 use crate::settings::Settings;
 
-/// What stands before the fact, around its sum.
+/// The text before and after the checksum at the start of each line.
 const HEAD: (&str, &str) = ("{\"crc\":\"", "\",\"fact\":");
-/// Digits of the sum.
+/// The number of hexadecimal digits in the checksum.
 const SUM: usize = 8;
 
-/// All facts of a history directory that can be read, oldest first; without a daemon too. Several runs of the daemon
-/// follow each other: each begins with a fact of kind `daemon_started`.
+/// Returns all readable events in a history directory, oldest first. No daemon is needed. Each run of the
+/// daemon begins with a `daemon_started` event.
 pub fn read(directory: &Path) -> io::Result<Vec<FactLine>> {
     let mut facts = Vec::new();
     each(&file(directory), |line, _| facts.push(line))?;
     Ok(facts)
 }
 
-/// As [`read`], and what the run state has that was not written behind in time, because both keeper and daemon died.
+/// Like [`read`], but adds the events from the run state that did not reach the history, for example because
+/// both keeper and daemon died.
 pub fn read_with(directory: Option<&Path>, run: Option<&Path>) -> io::Result<Vec<FactLine>> {
     let mut facts = directory.map_or(Ok(Vec::new()), read)?;
     let recent = run.map(recent::read).unwrap_or_default();
@@ -43,15 +44,16 @@ pub fn read_with(directory: Option<&Path>, run: Option<&Path>) -> io::Result<Vec
     Ok(facts)
 }
 
-/// How many facts of the run state (number and time) stand in a history whose last fact is `last`; the others do not.
+/// Returns how many of the run state's events, given as sequence number and time, are already in a history
+/// that ends with `last`.
 pub(super) fn known(last: Option<&FactLine>, recent: &[(u64, u64)]) -> usize {
     let Some(last) = last else { return 0 };
     let same = recent.iter().rposition(|mark| *mark == (last.seq, last.at));
-    // Of another boot, or so old that the run state has forgotten it: only what is later is certainly not there.
+    // If `last` is from another boot, or too old for the run state, only later events are certainly missing.
     same.map_or_else(|| recent.iter().take_while(|(_, at)| *at <= last.at).count(), |at| at + 1)
 }
 
-/// The last fact of a history: read from the end of its file, not all of it.
+/// Returns the last event of a history. Normally only the end of the file is read.
 pub(super) fn last(directory: &Path) -> Option<FactLine> {
     const TAIL: u64 = 256 << 10;
     let mut file = File::open(file(directory)).ok()?;
@@ -60,13 +62,14 @@ pub(super) fn last(directory: &Path) -> Option<FactLine> {
     let mut bytes = Vec::new();
     file.read_to_end(&mut bytes).ok()?;
     let found = bytes.rsplit(|byte| *byte == b'\n').find_map(|line| Some(decode(line)?.0));
-    // Just rotated, or all of the tail is damaged: then the long way.
+    // If the file was just rotated or its whole tail is damaged, read the entire history.
     found.or_else(|| read(directory).ok()?.pop())
 }
 
 pub(super) use older::files;
 
-/// Each fact of a rotated file that can be read, oldest first, with its text.
+/// Calls `each` with every readable event in a file and its rotated files, oldest first, and with the event's
+/// JSON.
 pub(super) fn each(path: &Path, mut each: impl FnMut(FactLine, &[u8])) -> io::Result<()> {
     for mut file in opened(path)? {
         let mut bytes = Vec::new();
@@ -77,8 +80,10 @@ pub(super) fn each(path: &Path, mut each: impl FnMut(FactLine, &[u8])) -> io::Re
     Ok(())
 }
 
-/// A rotated file and its older ones, oldest first. All are opened before any is read, for that may take longer than it is
-/// until the next rotation. If there is one while they are opened, one of them was missed, and they are opened again.
+/// Opens a file and its rotated files, oldest first.
+///
+/// All are opened before any is read, because reading may last until the next rotation. If a rotation happens
+/// while they are being opened, one may have been missed, so they are opened again.
 fn opened(path: &Path) -> io::Result<Vec<File>> {
     let places = || (files(path), std::fs::metadata(path).map(|file| (file.dev(), file.ino())).ok());
     loop {
@@ -86,7 +91,7 @@ fn opened(path: &Path) -> io::Result<Vec<File>> {
         for path in &before.0 {
             match File::open(path) {
                 Ok(file) => found.push(file),
-                // Rotated at this moment, or there is none.
+                // The file is being rotated, or does not exist.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(error),
             }
@@ -97,29 +102,29 @@ fn opened(path: &Path) -> io::Result<Vec<File>> {
     }
 }
 
-/// The file that is appended to. Where it cannot be, the first append will say so.
+/// Returns the history file for appending. If it cannot be created, the first append reports that.
 pub(super) fn open(directory: &Path, settings: &Settings) -> Rotating {
     let _ = make(directory);
     Rotating::new(file(directory), Some(settings.history_max_size.0), settings.history_keep.0)
 }
 
-/// Its directory, for nobody else.
+/// Creates the history directory, accessible only to its owner.
 pub(super) fn make(directory: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(directory)
 }
 
-/// Appends the line of a fact, newline included.
+/// Appends the history line of an event, including the newline.
 pub(super) fn encode(fact: &FactLine, into: &mut Vec<u8>) {
-    // Text, numbers and truth values: nothing in it can fail.
+    // Serializing strings, numbers and booleans into memory cannot fail.
     frame(into, |into| drop(serde_json::to_writer(into, fact)));
 }
 
-/// The same of one that is text already.
+/// Like [`encode`], but for an event that is already JSON.
 pub(super) fn encode_text(fact: &[u8], into: &mut Vec<u8>) {
     frame(into, |into| into.extend_from_slice(fact));
 }
 
-/// Around a fact that is written in place: its sum is known after it.
+/// Appends one line around the event that `write` produces. The checksum is filled in afterwards.
 fn frame(into: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     let sum = into.len() + HEAD.0.len();
     into.extend_from_slice(HEAD.0.as_bytes());
@@ -128,7 +133,7 @@ fn frame(into: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     let fact = into.len();
     write(into);
     let digits = crc32(&into[fact..]);
-    // Into memory nothing can fail.
+    // Writing into memory cannot fail.
     let _ = write!(&mut into[sum..sum + SUM], "{digits:08x}");
     into.extend_from_slice(b"}\n");
 }
@@ -193,7 +198,7 @@ mod tests {
         }
     }
 
-    /// What a disk may have after a power cut: the file ends anywhere, with or without blocks of zeros where data should be.
+    /// After a power cut, the file may end anywhere, and may have blocks of zeros in place of data.
     #[test]
     fn a_power_cut_costs_the_last_moment_and_the_next_daemon_goes_on() {
         let whole: Vec<u8> = (0..20).flat_map(bytes).collect();
@@ -202,7 +207,7 @@ mod tests {
                 let dir = tempfile::tempdir().expect("a directory");
                 let left = [&whole[..cut], &vec![0; zeros]].concat();
                 std::fs::write(file(dir.path()), left).expect("written");
-                // A fact that lacks nothing but its newline is whole.
+                // An event that lacks only its newline is complete.
                 let end = if zeros == 0 { cut + 1 } else { cut };
                 let before = memchr::memchr_iter(b'\n', &whole[..end]).count() as u64;
                 let mut history = Rotating::new(file(dir.path()), Some(1 << 20), 1);

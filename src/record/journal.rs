@@ -1,17 +1,23 @@
-//! The journal, by its native protocol: one datagram per line or fact, with fields of our own.
+//! Writes to journald with its native protocol: one datagram per output line or event, with woodward's own
+//! fields.
 //!
-//! | field | of |
+//! | field | content |
 //! |---|---|
-//! | `WOODWARD_PATH`, `WOODWARD_CHILD` (its last part), `WOODWARD_GENERATION`, `WOODWARD_INCIDENT` | lines and facts |
-//! | `WOODWARD_SEQ` | number of the line within the output of its child, or of the fact: it goes on over deaths of the daemon, so a repeated one tells a repetition, and a gap shows lines that were dropped |
-//! | `SYSLOG_IDENTIFIER` | of lines the path, of facts `woodward` |
-//! | `PRIORITY` | of lines 6, or what `<N>` in front of them says (`sd-daemon(3)`); of facts their weight |
-//! | `MESSAGE_ID`, `WOODWARD_KIND`, and each field of the fact as `WOODWARD_<NAME>` (`WOODWARD_REASON`, `WOODWARD_STRATEGY`, ...) | facts |
+//! | `WOODWARD_PATH`, `WOODWARD_GENERATION`, `WOODWARD_INCIDENT` | Set for both lines and events. |
+//! | `WOODWARD_CHILD` | The last component of the path. |
+//! | `WOODWARD_SEQ` | The number of the event, or of the line within its child's output. |
+//! | `SYSLOG_IDENTIFIER` | The path for lines, and `woodward` for events. |
+//! | `PRIORITY` | For lines, 6 or the value of a `<N>` prefix (`sd-daemon(3)`). For events, their severity. |
+//! | `MESSAGE_ID`, `WOODWARD_KIND` | Set for events only. |
+//! | `WOODWARD_<NAME>` | Each field of an event, such as `WOODWARD_REASON`. |
 //!
-//! Lines come in batches, because their journey from the pipe is only over when the journal has them; diagnostics come from
-//! [`super::diagnostics`]. All end in this device: it waits for journald, nobody else does.
+//! `WOODWARD_SEQ` continues across daemon restarts, so a repeated number reveals a duplicate, and a gap
+//! reveals dropped lines.
 //!
-//! Format: <https://systemd.io/JOURNAL_NATIVE_PROTOCOL/>.
+//! Lines arrive in batches, which count as consumed only once the journal has them. Diagnostics come from
+//! [`super::diagnostics`]. Only this thread ever waits for journald.
+//!
+//! The protocol is described at <https://systemd.io/JOURNAL_NATIVE_PROTOCOL/>.
 
 use std::borrow::Cow;
 use std::fs::File;
@@ -36,38 +42,39 @@ use super::kinds::{self, FactKind, Weight};
 use super::stream::Batch;
 use crate::os::all_taken;
 
-/// What can be asked of it.
+/// A job for the journal thread.
 #[derive(Debug)]
 pub(super) enum Job {
-    /// Lines of a child.
+    /// Sends output lines of a child.
     Lines(Arc<Batch>),
-    /// Facts.
+    /// Sends events.
     Facts(Arc<Vec<FactLine>>),
-    /// As it is sent.
+    /// Sends a record that is already encoded.
     Diagnostic(Vec<u8>),
-    /// Done when journald has dealt with all that was sent before.
+    /// Waits until journald has processed all earlier records.
     Last,
 }
 
-/// The journal's thread.
+/// The state of the journal thread.
 pub(super) struct Journal {
     socket: UnixDatagram,
     address: PathBuf,
-    /// Records refused since the last that was taken; while there are any, that has been said.
+    /// The number of records refused since the last accepted one. If it is not zero, the failure has been
+    /// reported.
     lost: u64,
-    /// Records of our own that found no room in the queue.
+    /// The number of events and diagnostics that did not fit into the queue.
     unsent: Arc<AtomicU64>,
     back: Back,
 }
 
-/// Between two looks at whether journald has taken the last record.
+/// The initial delay between checks whether journald has read the last record.
 const LAST_DELAY: Duration = Duration::from_millis(1);
 
-/// Informational, in syslog's numbers.
+/// The syslog priority "informational".
 const INFO: u8 = 6;
 
 impl Journal {
-    /// `unsent`: counted up by whoever has a record of woodward's own that the queue does not take.
+    /// Creates the socket. Senders increment `unsent` for each event or diagnostic that the queue refuses.
     pub(super) fn open(address: &Path, unsent: Arc<AtomicU64>, back: Back) -> io::Result<Journal> {
         let socket = UnixDatagram::unbound()?;
         Ok(Journal { socket, address: address.to_owned(), lost: 0, unsent, back })
@@ -103,26 +110,27 @@ impl Journal {
         }
     }
 
-    /// Returns when journald has dealt with all that was sent. It looks in `/proc` for the unit that a record is of, so whoever
-    /// sent it must still be there.
+    /// Blocks until journald has processed everything that was sent. journald looks up a record's unit in
+    /// `/proc`, so the sender must not exit before that.
     #[allow(
         clippy::disallowed_methods,
-        reason = "the kernel wakes nobody when a datagram was read; the thread is its own"
+        reason = "there is no notification when a datagram is read, and this is a dedicated thread"
     )]
     fn wait_until_read(&self) {
-        // It deals with one after the other, and ignores an empty one: who takes that has done with all before it.
+        // journald processes records in order and ignores empty ones. Once it has read this one, all earlier
+        // ones are done.
         if self.socket.send_to(&[], &self.address).is_err() {
             return;
         }
         let mut delay = LAST_DELAY;
         while !all_taken(&self.socket) {
             std::thread::sleep(delay);
-            // One that hangs is not asked a thousand times a second.
+            // Back off, so that a hung journald is not polled a thousand times a second.
             delay = (delay * 2).min(100 * LAST_DELAY);
         }
     }
 
-    /// A record too big for a datagram goes as a sealed file in memory.
+    /// Sends a record that is too big for a datagram as a sealed memfd.
     fn send_file(&self, datagram: &[u8]) -> io::Result<()> {
         let mut file =
             File::from(memfd_create("woodward", MFdFlags::MFD_CLOEXEC | MFdFlags::MFD_ALLOW_SEALING)?);
@@ -186,7 +194,7 @@ fn of_fact(line: &FactLine) -> Vec<u8> {
     record
 }
 
-/// An end is a warning only when nobody asked for it and it was no normal exit.
+/// Returns the priority of an event. An exit is a warning only if it was neither requested nor normal.
 fn weight(line: &FactLine) -> Weight {
     let crash = line.is(FactKind::Ended) && !line.flag("asked") && line.word("reason") != Some("normal");
     match kinds::find(&line.kind) {
@@ -221,7 +229,7 @@ pub(super) fn put_number(record: &mut Vec<u8>, name: &str, value: u64) {
     put(record, name, value.to_string().as_bytes());
 }
 
-/// `NAME=value`, or with a length where the value has newlines.
+/// Appends a field as `NAME=value`, or in the length-prefixed form if the value contains a newline.
 pub(super) fn put(record: &mut Vec<u8>, name: &str, value: &[u8]) {
     record.extend_from_slice(name.as_bytes());
     if value.contains(&b'\n') {

@@ -1,50 +1,50 @@
-//! The kinds of facts: how grave each is, its name of 128 bits in the journal, and what the journal's catalog says of it.
+//! The table of event kinds, with the severity, journal message ID and journal catalog text of each.
 //!
-//! A kind's `MESSAGE_ID` is made of its name, so it is the same for ever, on every machine and in every version. The
-//! catalog `units/woodward.catalog` is made of this table; after `journalctl --update-catalog` every record is explained
-//! by `journalctl -x`.
+//! A kind's `MESSAGE_ID` is derived from its name, so it is the same on every machine and in every version.
+//! `units/woodward.catalog` is generated from this table. After `journalctl --update-catalog`,
+//! `journalctl -x` explains every record.
 
-/// How grave, in syslog's numbers.
+/// The severity of an event, as a syslog priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Weight {
-    /// Somebody has to do something.
+    /// An operator has to act.
     Error = 3,
-    /// Nobody asked for it.
+    /// Something unexpected happened.
     Warning = 4,
-    /// It changes what runs, and was asked for or follows from something else.
+    /// What is running has changed, on request or as a consequence of another event.
     Notice = 5,
-    /// Everything else.
+    /// Any other event.
     Info = 6,
 }
 
 use Weight::{Error, Info, Notice, Warning};
 
-/// A kind of facts.
+/// The description of one kind of event.
 #[derive(Debug)]
 pub struct Kind {
-    /// Its name.
+    /// The name, as it appears in recorded events.
     pub name: &'static str,
-    /// How grave.
+    /// The severity.
     pub weight: Weight,
-    /// What happened, in a few words.
+    /// A short summary of what happened.
     pub subject: &'static str,
-    /// What it means and what to do: for somebody who was woken up by it.
+    /// What the event means and what to do about it. It is shown by `journalctl -x` and in alerts.
     pub text: &'static str,
 }
 
-/// Makes of each line a variant of [`FactKind`] and a row of [`KINDS`].
+/// Generates a [`FactKind`] variant and a [`KINDS`] row from each entry.
 macro_rules! kinds {
     ($($variant:ident $name:literal $weight:ident $subject:literal $text:literal;)*) => {
-        /// What kind of fact it is.
+        /// The kind of an event.
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub enum FactKind {
             $(#[doc = $subject] $variant,)*
-            /// One that this version does not know: a history is read by later and by earlier ones.
+            /// A kind that this version does not know. A history may have been written by another version.
             Other(String),
         }
 
         impl FactKind {
-            /// Its name in records.
+            /// Returns the name that appears in recorded events.
             pub fn name(&self) -> &str {
                 match self {
                     $(FactKind::$variant => $name,)*
@@ -62,7 +62,7 @@ macro_rules! kinds {
             }
         }
 
-        /// All kinds.
+        /// All kinds of events.
         pub const KINDS: &[Kind] = &[$(Kind { name: $name, weight: $weight, subject: $subject, text: $text }),*];
     };
 }
@@ -73,88 +73,88 @@ kinds! {
         "The process was already running when a new daemon started. It keeps running.";
     Applied "applied" Notice
         "A tree file was applied"
-        "Only the children that changed are restarted, started or stopped. The following events name them and give the reasons.";
+        "woodward is making the running tree match its edited file. Only services that were changed, added or removed are affected, and a separate event follows for each of them.";
     ApplyRefused "apply_refused" Warning
-        "A tree file was not applied"
-        "Nothing was changed. Run `woodward check FILE` to see the errors.";
+        "An edited tree file was rejected"
+        "The running tree is unchanged. Run `woodward check FILE` to see the errors.";
     Asked "asked" Info
-        "A child was asked to stop"
-        "The child is killed if it does not stop within the time given in the message.";
+        "A service was asked to stop"
+        "If it has not exited within the timeout given in the message, woodward kills it with SIGKILL.";
     AutoShutdown "auto_shutdown" Notice
-        "A significant child exited"
-        "Its supervisor shuts down too, because `auto_shutdown` is set in the tree file.";
+        "A supervisor shuts down because a significant service exited"
+        "The tree file marks the service as `significant` and sets `auto_shutdown` on its supervisor. The supervisor therefore stops its other services too.";
     Backoff "backoff" Info
         "A restart is delayed by backoff"
-        "The delay before a restart grows with each consecutive crash. To start the child now, run: woodward start @WOODWARD_PATH@.";
+        "The delay before a restart grows with each consecutive crash. To start the service now, run: woodward start @WOODWARD_PATH@.";
     BackgroundKilled "background_killed" Warning
-        "A daemon that went into the background was killed"
+        "A service that forked into the background was killed"
         "The command exited successfully but left processes behind, and woodward killed them. A service must stay in the foreground. Add the program's option for that, such as `nginx -g 'daemon off;'` or `redis-server --daemonize no`.";
     Blocked "blocked" Error
-        "A task blocks its thread"
+        "An embedded Rust task is blocking its thread"
         "The task did not stop when it was cancelled, and it cannot be killed. Its thread is unavailable until the task yields. Use await for waiting and spawn_blocking for long computations.";
     Chaos "chaos" Warning
         "A fault was injected"
         "`woodward chaos` is testing how this tree recovers. The failures that follow are intentional.";
     ClockSet "clock_set" Notice
         "The clock of this host was set"
-        "Timestamps recorded before this event are off by the same amount. `availability`, `why` and `status` use the time that has really elapsed.";
+        "The system clock jumped by the amount in the message, so earlier timestamps are off by that amount. `woodward availability`, `woodward why` and `woodward status` correct for the jump.";
     ClusterJoined "cluster_joined" Notice
         "This node has joined its cluster"
-        "Everything that the node ran for the cluster before has stopped, and it can now be assigned failover groups. See: woodward cluster status.";
+        "The node can now be assigned failover groups. Any groups that it ran before joining have been stopped. For details, run: woodward cluster status.";
     DaemonStarted "daemon_started" Notice
         "A woodward daemon has started"
         "If this start was not requested, the previous daemon has died. Services keep running when that happens, and their output is kept.";
     Declined "declined" Info
-        "A child declined to start"
-        "Its start condition was not met, so it counts as done.";
+        "A service was skipped"
+        "Its start condition was not met. This is not a failure: the service counts as completed.";
     Done "done" Info
         "A task has completed"
         "It finished successfully and is not restarted.";
     DraggedAlong "dragged_along" Notice
-        "A child is restarted with a sibling"
-        "The strategy of its supervisor restarts it together with @WOODWARD_WITH@. This does not count toward any restart limit.";
+        "A service is restarted together with another one"
+        "This service did not fail. @WOODWARD_WITH@ is being restarted, and the supervisor's strategy requires this service to restart too. The additional restart does not count toward any restart limit.";
     Ended "ended" Info
         "A process exited"
-        "The message gives the exit status. A signal that woodward did not send came from an operator, from the kernel (for out-of-memory kills, see `journalctl -k`), or from a bug in the program.\nFor the whole incident, run: woodward why @WOODWARD_PATH@. For its last output, run: woodward logs @WOODWARD_PATH@.";
+        "The message gives the exit status. If it names a signal that woodward did not send, the signal came from an operator, from the kernel (for out-of-memory kills, see `journalctl -k`), or from a bug in the program.\nFor the whole incident, run: woodward why @WOODWARD_PATH@. For its last output, run: woodward logs @WOODWARD_PATH@.";
     Evicted "evicted" Warning
-        "A process that is in no tree was stopped"
-        "The process was still running, but its service is no longer in the tree file.";
+        "A process that should no longer run was stopped"
+        "A new daemon found the process still running, but its service is no longer in the tree file, or this node may no longer run its failover group. The message says which.";
     MoveRefused "move_refused" Warning
         "A failover group could not be moved"
         "The target node can no longer run the group, or a `before_move` command failed. The message says which. For details, run: woodward cluster why @WOODWARD_PATH@.";
     FailbackWaits "failback_waits" Info
-        "A failover group is waiting to fail back"
+        "A failover group is waiting to move back to its preferred node"
         "The group moves back when its preferred node has been stable for long enough; see `failback` in the tree file. To move it now, run: woodward cluster move @WOODWARD_PATH@.";
     GroupActive "group_active" Notice
         "A failover group is up on this node"
         "All its services are ready, and its virtual IP addresses are on this node.";
     GroupBroken "group_broken" Error
         "No node can run a failover group"
-        "The message gives the reason for each node. After fixing the cause, run: woodward cluster forgive @WOODWARD_PATH@. For details, run: woodward cluster why @WOODWARD_PATH@.";
+        "The message gives the reason for each node. Fix the cause, and then let the nodes try again with: woodward cluster forgive @WOODWARD_PATH@. For details, run: woodward cluster why @WOODWARD_PATH@.";
     GroupDown "group_down" Notice
         "A failover group has stopped on this node"
         "None of its services run on this node, and its virtual IP addresses have been removed.";
     GroupGiven "group_given" Notice
-        "A failover group has a new owner"
+        "A failover group was reassigned"
         "The message names the old node, the new node and the reason. For details, run: woodward cluster why @WOODWARD_PATH@.";
     GroupStarting "group_starting" Notice
         "A failover group is starting on this node"
         "Its virtual IP addresses are added last, when all its services are ready.";
     GroupStopping "group_stopping" Notice
         "A failover group is stopping on this node"
-        "Its virtual IP addresses were removed first.";
+        "Its virtual IP addresses have been removed, and its services are now being stopped.";
     GroupStuck "group_stuck" Error
         "A failover group was killed but has not exited"
         "One of its processes is stuck in the kernel, usually on an unresponsive disk or file server. No other node starts the group until the process has exited or this node is dead. Fix the cause, or power off this node.";
     Held "held" Notice
-        "Restarts are suspended"
-        "An operator has put the child on hold. It is not restarted until the hold expires or you run: woodward release @WOODWARD_PATH@.";
+        "Automatic restarts are suspended"
+        "An operator ran `woodward hold`. If the service exits, it is not restarted until the hold expires or you run: woodward release @WOODWARD_PATH@.";
     HistoryBack "history_back" Notice
-        "The history can be written again"
-        "The events from the outage have been added to the history. Events that the message reports as missing are not stored anywhere on disk.";
+        "The event history can be written to disk again"
+        "Events that were buffered in memory during the outage have now been written. If the buffer overflowed, the message says how many are missing from the history.";
     HistoryLost "history_lost" Error
-        "The history cannot be written"
-        "Services are not affected. Events are kept in memory only, so check the disk before the daemon exits.";
+        "The event history cannot be written to disk"
+        "Services are not affected. New events are buffered in memory. Free up disk space or fix the error in the message, and woodward will write them to the history.";
     HookFailed "hook_failed" Warning
         "A hook has failed"
         "A hook such as `before_start` or `after_stop` failed. The message names the command.";
@@ -165,40 +165,40 @@ kinds! {
         "The journal did not accept a record"
         "Services are not affected. Records are dropped and counted until the journal accepts them again. Check: systemctl status systemd-journald.";
     KeptAgain "kept_again" Notice
-        "The run state can be written again"
+        "The daemon can save its state again"
         "The data that a new daemon needs to take over the services is up to date again.";
     KernelFailed "kernel_failed" Error
         "Internal error in woodward"
-        "The decision logic failed and was rebuilt from the run state. Services are not affected. Please report this bug and include this record.";
+        "The part of the daemon that makes supervision decisions crashed, and was restarted from its saved state. Services are not affected. Please report this bug and include this record.";
     Killed "killed" Warning
-        "A child was killed"
-        "The child did not stop in time, so all its processes were sent SIGKILL. If this happens every time, increase `shutdown` in the tree file.";
+        "A service was killed after its stop timeout"
+        "The service did not stop in time, so all its processes were sent SIGKILL. If this happens every time, increase the `shutdown` timeout in the tree file.";
     KillsLate "kills_late" Warning
-        "The lease may be enforced late on this node"
-        "The keeper lacks the resource named in the message. For real-time priority, grant CAP_SYS_NICE or set LimitRTPRIO=1 in woodward's systemd unit.";
+        "This node may stop its failover groups too late"
+        "A node that loses contact with the cluster must kill its failover groups before another node starts them. The keeper process does this, but it lacks the real-time priority or watchdog named in the message. For real-time priority, grant CAP_SYS_NICE or set LimitRTPRIO=1 in woodward's systemd unit.";
     LeftoversKilled "leftovers_killed" Info
-        "Leftover processes of a child were killed"
+        "Leftover processes of a service were killed"
         "The main process exited, so woodward killed the remaining processes to give the next start a clean state. To leave them running, set `stop = { kill = \"process\" }` in the tree file.";
     LimitsMissing "limits_missing" Warning
         "A resource limit is not enforced"
         "This host lacks the cgroup controller or control file for the limit. The service runs without it. To see which limits apply, run: woodward check.";
     LimitExceeded "limit_exceeded" Error
         "A restart limit was exceeded"
-        "There were more crashes than the restart limit allows, so the supervisor stops restarting. The message says what happens next. To find the cause, run: woodward why @WOODWARD_PATH@.";
+        "There were more crashes than the restart limit allows (`intensity` restarts within `period`), so woodward no longer simply restarts the service. The message says what happens next. To find the cause, run: woodward why @WOODWARD_PATH@.";
     MainProcess "main_process" Info
         "The main process of a service has changed"
         "The service sent `MAINPID=` through sd_notify. Signals now go to that process, and the service is down when that process exits.";
     Maintenance "maintenance" Warning
-        "Cluster maintenance mode"
+        "Automatic failover was suspended or resumed"
         "In maintenance mode, no failover group is started, moved or taken over automatically. To leave it, run: woodward cluster maintenance off.";
     NameTaken "name_taken" Error
         "Two nodes have the same name"
         "The node that joined first keeps running, and this node runs no failover groups. Give this node a unique name (the setting `node`, or its host name) and restart woodward.";
     NoStream "no_stream" Error
-        "The output of a child is not captured"
+        "The output of a service is not captured"
         "The output pipe could not be created, so the output is lost. Check whether the run directory is full.";
     NetworkMended "network_mended" Warning
-        "The addresses or the gate of a failover group were removed"
+        "The IP addresses or packet filter of a failover group were removed"
         "Another program removed addresses or nftables rules that woodward had added. woodward restores them. Configure that program to leave woodward's nftables table and addresses alone.";
     NodeBack "node_back" Notice
         "A cluster node is back"
@@ -211,12 +211,12 @@ kinds! {
         "The node was fenced, and its fence agent has not powered it on again. Inspect the node and power it on manually.";
     NodeDead "node_dead" Warning
         "A cluster node is dead"
-        "The node sent no heartbeat for the `wait` time: it lost power, froze, or was cut off from the network. Other nodes take over its failover groups. See: woodward cluster status.";
+        "The node sent no heartbeat within the failover timeout (`wait`). It may have lost power, frozen, or been cut off from the network. Other nodes take over its failover groups. For details, run: woodward cluster status.";
     NodeFenced "node_fenced" Warning
         "A cluster node was fenced"
-        "A fence agent from `fencing` powered the node off. If that failed, the message gives the reason.";
+        "woodward ran a fence agent (the `fencing` key) to power the node off, so that its failover groups can start safely elsewhere. If that failed, the message gives the reason.";
     NotKept "not_kept" Error
-        "The run state cannot be written"
+        "The daemon cannot save its state"
         "Services keep running, but if the daemon dies, the next daemon may have outdated information about them. Check whether the run directory is full.";
     OutputBack "output_back" Notice
         "A log file can be written again"
@@ -226,19 +226,19 @@ kinds! {
         "The service used more than its `memory_max`. If it needs more, run: woodward set @WOODWARD_PATH@ memory_max=SIZE. If it has a memory leak, it will be killed again.";
     OutputLost "output_lost" Error
         "A log file cannot be written"
-        "The child is not affected. Its lines are dropped and counted until the file can be written.";
+        "The service keeps running, but its output is dropped until the file can be written again. Free up disk space or fix the error in the message.";
     Parked "parked" Error
-        "A child is parked"
-        "The child crashed too often. It stays down until the time given in the message, or until you run: woodward start @WOODWARD_PATH@. To find the cause, run: woodward why @WOODWARD_PATH@.";
+        "A service is parked and no longer restarted"
+        "woodward has stopped restarting the service, usually because it crashed too often. It stays down until you start it, or until the next retry if one is scheduled.\nTo find the cause, run: woodward why @WOODWARD_PATH@\nTo start it now, run: woodward start @WOODWARD_PATH@";
     Ready "ready" Info
-        "A child is ready"
-        "Children that were waiting for it can now start.";
+        "A service is ready"
+        "It has finished starting. Services that were waiting for it can now start.";
     Released "released" Notice
         "Automatic restarts are enabled again"
-        "The hold has expired or was released.";
+        "An earlier `woodward hold` has expired, or an operator ran `woodward release`.";
     Reloaded "reloaded" Notice
         "A service was asked to reload"
-        "woodward used the service's `reload` action from the tree file.";
+        "woodward sent the signal or ran the command given by the service's `reload` key, so that the service rereads its configuration.";
     ReportChildTerminated "report_child_terminated" Info
         "OTP report: a child terminated"
         "This record repeats other events in the format of an Erlang/OTP supervisor report.";
@@ -249,56 +249,56 @@ kinds! {
         "OTP report: start error"
         "This record repeats other events in the format of an Erlang/OTP supervisor report.";
     Restart "restart" Notice
-        "A supervisor restarts a child"
-        "The supervisor uses the strategy @WOODWARD_STRATEGY@. The message says how many siblings also restart and how much of the restart limit is used.";
+        "A service is being restarted"
+        "Its supervisor's strategy, @WOODWARD_STRATEGY@, decides which other services restart with it. The message says how many do, and how much of the restart limit is used up.";
     RestartedByApply "restarted_by_apply" Notice
-        "An apply restarts a child"
-        "`woodward apply` found changes in the child's configuration. The message lists the changed keys.";
+        "A service is restarted because its configuration changed"
+        "`woodward apply` found changes in the service's configuration. The message lists the changed keys.";
     Rests "rests" Info
         "A service waits for a connection"
-        "It exited normally; its sockets stay open, and the next connection starts it.";
+        "The socket-activated service exited normally. Its sockets stay open, and the next connection starts it again.";
     Resumed "resumed" Info
         "Health checks have resumed"
-        "The services that it depends on are up again.";
+        "The services that this service depends on are up again.";
     SettingsRefused "settings_refused" Error
         "A setting cannot be used"
-        "Services keep running, but alerts may not be delivered, or the daemon uses its previous settings. Find the mistake with woodward settings, fix it, and run woodward upgrade.";
+        "Services keep running, but alerts may not be delivered, or the daemon uses its previous settings. Run `woodward settings` to find the mistake, fix it, and run `woodward upgrade` to load the new settings.";
     Sick "sick" Warning
         "A health check has failed"
-        "Too many consecutive checks failed, so the child is stopped and handled as if it had crashed.";
+        "Too many consecutive checks failed, so the service is stopped and handled as if it had crashed. For details, run: woodward why @WOODWARD_PATH@.";
     Signal "signal" Notice
         "A signal was forwarded"
         "woodward received the signal and forwarded it to the services, as an init process does.";
     Signalled "signalled" Notice
         "A signal was sent on request"
-        "An operator requested the signal. The message names it.";
+        "An operator asked woodward to send the service the signal named in the message.";
     StartFailed "start_failed" Warning
-        "A start has failed"
-        "The child never became ready. The message gives the reason. For its last output, run: woodward logs @WOODWARD_PATH@.";
+        "A service failed to start"
+        "The service never became ready. The message gives the reason. For its last output, run: woodward logs @WOODWARD_PATH@.";
     Started "started" Info
         "A process was started"
         "The process is running. A separate event reports when it is ready.";
     StartedByApply "started_by_apply" Notice
-        "An apply added a child"
-        "`woodward apply` started a child that is new in the tree file.";
+        "A service was added to the tree"
+        "`woodward apply` started a service that is new in the tree file.";
     StartedByHand "started_by_hand" Notice
-        "An operator started a child"
-        "A child that was stopped manually or parked is running again.";
+        "An operator started a service"
+        "The service had been stopped manually or parked, and is now being started on request.";
     Starting "starting" Info
-        "A child is starting"
-        "Hooks run first, then the process.";
+        "A service is starting"
+        "woodward runs its `before_start` hooks, if it has any, and then starts its process.";
     Starved "starved" Warning
         "A health check failed on an overloaded host"
-        "The service got too little CPU, memory or I/O to respond in time, so it gets one grace period before the failure counts. Find out what is overloading the host.";
+        "The service got too little CPU, memory or I/O to respond in time, so woodward allows one extra round of checks before it restarts the service. Find out what is overloading the host.";
     StoppedByApply "stopped_by_apply" Notice
-        "An apply removed a child"
-        "`woodward apply` stopped a child that is no longer in the tree file.";
+        "A service was removed from the tree"
+        "`woodward apply` stopped a service that is no longer in the tree file.";
     StoppedByHand "stopped_by_hand" Notice
-        "An operator stopped a child"
-        "The child stays stopped until you run: woodward start @WOODWARD_PATH@.";
+        "An operator stopped a service"
+        "The service stays stopped until you run: woodward start @WOODWARD_PATH@.";
     Stopping "stopping" Info
         "A supervisor is stopping"
-        "Its children are stopped in reverse order.";
+        "The services below it are stopped in the reverse of their start order.";
     StoreAway "store_away" Warning
         "etcd is not responding"
         "If etcd does not respond within the time given in the message, all failover groups on this node are killed. To check etcd, run: woodward cluster status.";
@@ -306,41 +306,41 @@ kinds! {
         "etcd is responding again"
         "Failover groups that were killed during the outage are restarted, on this node or another.";
     StoreOlder "store_older" Error
-        "The cluster state in etcd is older than before"
+        "The cluster state in etcd has been rolled back"
         "etcd was restored from a backup or emptied. No failover group runs until an operator confirms this. If it was intended, run on one node: woodward cluster confirm --etcd. Otherwise, check etcd first.";
     StoreRefused "store_refused" Error
         "etcd cannot be used"
         "etcd rejects requests, for example because of authentication, permissions, its storage quota or its version. The message contains the error. This node runs no failover groups until the problem is fixed.";
     Stranger "stranger" Warning
-        "A notification from an unknown process was ignored"
-        "A process that does not belong to a service sent a message that only services may send.";
+        "A notification from an unauthorized process was ignored"
+        "A process that does not belong to a service sent an sd_notify message. woodward accepts those only from its services.";
     Stuck "stuck" Error
         "A killed process has not exited"
         "The process is stuck in the kernel, usually on an unresponsive disk or file server. The service is not restarted until the process has exited.";
     Suspended "suspended" Info
         "Health checks are suspended"
-        "A service that it depends on is down, so a failed check would not show whether this service is healthy.";
+        "One of this service's dependencies is down, so a failed check would not show whether this service is healthy.";
     TermOver "term_over" Error
-        "The lease of this node has expired"
-        "All failover groups on this node were killed. The message gives the reason. The node rejoins automatically as soon as etcd responds.";
+        "This node has lost its permission (lease) to run failover groups"
+        "All failover groups on this node were killed, so that other nodes can take them over safely. The message gives the reason. The node rejoins automatically as soon as etcd responds.";
     TreeEnded "tree_ended" Notice
         "A tree has stopped"
-        "The message says why. If the tree gave up, the preceding events show the cause.";
+        "woodward has stopped all services of the tree, and the message says why. If the tree gave up because services kept failing, find the cause with: woodward why @WOODWARD_PATH@.";
     Unguarded "unguarded" Error
-        "The lease cannot be enforced on this node"
-        "The keeper cannot enforce the lease, so failover groups do not run on this node. The message gives the reason.";
+        "This node cannot run failover groups safely"
+        "The keeper process cannot guarantee to kill failover groups when this node loses contact with the cluster, so none run on this node. The message gives the reason.";
     WorkerFailed "worker_failed" Error
         "Internal error in woodward"
         "A part of the daemon failed and was restarted. Services are not affected. Please report this bug and include this record.";
 }
 
-/// The table's row of a kind; `None`: it is not in this version.
+/// Returns the description of a kind, or `None` if this version does not know it.
 pub fn find(name: &str) -> Option<&'static Kind> {
     KINDS.iter().find(|kind| kind.name == name)
 }
 
-/// A kind's `MESSAGE_ID`: 128 bits of FNV-1a of `woodward:KIND`, marked as RFC 9562 wants it of a UUID made in a way of
-/// one's own (version 8).
+/// Returns a kind's `MESSAGE_ID`: the 128-bit FNV-1a hash of `woodward:KIND`, marked as a custom UUID (RFC
+/// 9562, version 8).
 pub fn message_id(name: &str) -> String {
     const BASIS: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
     const PRIME: u128 = 0x0000_0000_0100_0000_0000_0000_0000_013b;
@@ -351,11 +351,11 @@ pub fn message_id(name: &str) -> String {
     format!("{id:032x}")
 }
 
-/// The catalog of the journal, as it is installed.
+/// Returns the contents of the journal catalog file.
 pub fn catalog() -> String {
     let mut text =
-        "# What `journalctl -x` says of woodward's records. Installed in /usr/lib/systemd/catalog/;\n\
-                    # journalctl --update-catalog reads it. Made of src/record/kinds.rs.\n"
+        "# The explanations that `journalctl -x` shows for woodward's records. Install in /usr/lib/systemd/catalog/;\n\
+                    # journalctl --update-catalog reads it. Generated from src/record/kinds.rs.\n"
             .to_owned();
     for kind in KINDS {
         text.push_str(&format!(
@@ -380,7 +380,7 @@ mod tests {
             std::fs::write(&path, catalog()).expect("written");
         }
         let written = std::fs::read_to_string(path).unwrap_or_default();
-        assert_eq!(written, catalog(), "WOODWARD_UPDATE=1 writes it");
+        assert_eq!(written, catalog(), "run with WOODWARD_UPDATE=1 to regenerate it");
     }
 
     #[test]
@@ -393,7 +393,7 @@ mod tests {
         assert_eq!(ids.len(), KINDS.len());
     }
 
-    /// Kinds of notes are words of the sources, wherever they are made.
+    /// Events from outside the engine give their kind as a string literal, so this test searches the sources.
     #[test]
     fn every_kind_of_the_sources_is_in_the_table() {
         fn collect(dir: &Path, into: &mut Vec<String>) {
@@ -424,7 +424,7 @@ mod tests {
                 }
             }
         }
-        // What a cluster has to tell has its kinds in one table.
+        // The kinds of cluster events are all in one function.
         let told = sources.iter().find_map(|text| text.split_once("pub fn fact(fact: &Fact) -> "));
         let (_, told) = told.expect("it is in cluster/messages.rs");
         let told = told.split("\n}\n").next().unwrap_or_default().split('"').skip(1).step_by(2);

@@ -1,6 +1,7 @@
-//! The facts kept in memory: bounded, and quick to find by path and by incident.
+//! Keeps recent events in memory, with a size limit and lookup by path and by incident.
 //!
-//! One path may keep so many: a child that crashes over and over pushes its own old facts out, not those of its neighbours.
+//! Each path also has a limit of its own, so a child in a crash loop evicts its own old events and not those
+//! of other children.
 
 use std::collections::{BTreeMap, HashSet};
 use std::ops::Bound;
@@ -11,12 +12,12 @@ use super::packed::{Entry, Packed};
 use super::steady::steady;
 use crate::settings::Settings;
 
-/// Facts of each path, oldest first.
+/// The events of each path, oldest first.
 #[derive(Debug)]
 pub(super) struct Ledger {
-    /// Bytes of facts kept, all paths together.
+    /// The maximum size of all events together, in bytes.
     bound: usize,
-    /// Facts kept per path.
+    /// The maximum number of events per path.
     per_path: usize,
     last: u64,
     bytes: usize,
@@ -24,7 +25,7 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    /// Empty, for as much as these say.
+    /// Creates an empty store with the limits from the settings.
     pub(super) fn new(settings: &Settings) -> Ledger {
         Ledger {
             bound: settings.memory_facts.bytes(),
@@ -35,7 +36,8 @@ impl Ledger {
         }
     }
 
-    /// Keeps a fact of an earlier daemon, oldest first; numbers go on after it.
+    /// Adds an event of an earlier daemon, unless it is a duplicate. Call this oldest first. Sequence numbers
+    /// continue after it.
     pub(super) fn take_over(&mut self, line: &FactLine) {
         if self.paths.get(line.path.as_str()).is_none_or(|facts| !facts.has(line.seq)) {
             self.last = self.last.max(line.seq);
@@ -43,18 +45,18 @@ impl Ledger {
         }
     }
 
-    /// The greatest number of an incident that is known.
+    /// Returns the highest known incident number.
     pub(super) fn last_incident(&self) -> u64 {
         self.all().map(|entry| entry.incident).max().unwrap_or(0)
     }
 
-    /// The number of the next fact.
+    /// Allocates the next sequence number.
     pub(super) fn next(&mut self) -> u64 {
         self.last += 1;
         self.last
     }
 
-    /// Keeps a fact that has its number.
+    /// Adds an event that already has its sequence number.
     pub(super) fn push(&mut self, line: &FactLine) {
         let facts = match self.paths.get_mut(line.path.as_str()) {
             Some(facts) => facts,
@@ -71,9 +73,11 @@ impl Ledger {
         }
     }
 
-    /// The oldest go, whomever they are about: an eighth of all, since it takes a look at every path to find them.
+    /// Evicts the oldest eighth of all events. Finding them takes a pass over every path, so many are evicted
+    /// at once.
     fn make_room(&mut self) {
-        // Of those that are kept: most numbers may have been used up by one path that has forgotten them.
+        // Count the events that are still stored, because one path may have used most sequence numbers and
+        // dropped those events.
         let mut kept: Vec<u64> = self.all().map(|entry| entry.seq).collect();
         let eighth = kept.len() / 8;
         let until = *kept.select_nth_unstable(eighth).1;
@@ -85,20 +89,21 @@ impl Ledger {
         self.bytes = self.paths.values().map(Packed::size).sum();
     }
 
-    /// Facts about `path` and everything below it, oldest first.
+    /// Returns the events at or below `path`, oldest first.
     pub(super) fn within(&self, path: &str) -> Vec<FactLine> {
         read(self.entries(path))
     }
 
-    /// The same, by the clock as it is now.
+    /// Like [`EventStore::within`], but corrects the timestamps for later changes of the wall clock.
     pub(super) fn steady_within(&self, path: &str) -> Vec<FactLine> {
-        // Whether it was set is a fact of the daemon itself.
+        // Clock changes are recorded among the daemon's own events.
         let mut facts = steady(read(self.entries(path).chain(self.own())));
         facts.retain(|fact| is_within(&fact.path, path));
         facts
     }
 
-    /// Facts of these incidents, oldest first, and those of the daemon itself, which part them.
+    /// Returns the events of these incidents, oldest first. The daemon's own events are included, because
+    /// they separate its runs.
     pub(super) fn of_incidents(&self, incidents: &[u64]) -> Vec<FactLine> {
         let incidents: HashSet<u64> = incidents.iter().copied().collect();
         let own = self.own().filter(|entry| entry.incident == 0);
@@ -107,12 +112,12 @@ impl Ledger {
 
     fn entries(&self, path: &str) -> impl Iterator<Item = Entry<'_>> {
         let from = self.paths.range::<str, _>((Bound::Included(path), Bound::Unbounded));
-        // `a/b` and `a/b/c` are within `a/b`; `a/b#1`, which stands between them, is not.
+        // `a/b` and `a/b/c` are within `a/b`, but `a/b#1`, which sorts between them, is not.
         let near = from.take_while(move |(key, _)| key.starts_with(path));
         near.filter(move |(key, _)| is_within(key, path)).flat_map(|(key, facts)| facts.iter(key))
     }
 
-    /// What the daemon says of itself.
+    /// Returns the events about the daemon itself, which have an empty path.
     fn own(&self) -> impl Iterator<Item = Entry<'_>> {
         self.paths.get("").into_iter().flat_map(|facts| facts.iter(""))
     }
@@ -122,7 +127,7 @@ impl Ledger {
     }
 }
 
-/// Each of them once, oldest first.
+/// Decodes events, oldest first and without duplicates.
 fn read<'l>(entries: impl Iterator<Item = Entry<'l>>) -> Vec<FactLine> {
     let mut entries: Vec<Entry<'_>> = entries.collect();
     entries.sort_unstable_by_key(|entry| entry.seq);

@@ -1,11 +1,16 @@
-//! Bytes of one child into lines: the logger's side of a stream.
+//! Splits the output of one child into lines. This is the logger's side of a stream.
 //!
-//! Work per line is done only when somebody wants single lines: a follower, the journal, the console. The ring needs the
-//! tail of a batch, a file the batch as it is. That is what makes a flood cheap.
+//! Individual lines are processed only if a follower, the journal or the console needs them. The ring needs
+//! only the tail of a batch, and a file takes the batch as it is. That keeps a flood of output cheap.
 //!
-//! A line is lost for one of four reasons: rate limit, a sink that is too slow, no room for the segment, no room for it
-//! while the keeper read instead of us. Each is counted at
-//! once and said in the stream itself, at most once a second.
+//! A line can be lost for four reasons:
+//!
+//! * it exceeds the rate limit;
+//! * a sink is too slow;
+//! * there is no space for the segment;
+//! * there was no space while the keeper was draining the pipe.
+//!
+//! Each loss is counted immediately, and reported in the stream itself at most once a second.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,75 +27,75 @@ use crate::os::clock;
 use crate::os::pipe::LogPipe;
 use crate::plan::RateLimit;
 
-/// How long a child may be held back because a sink is full, before its lines are dropped. It is held back only when its
-/// segment has filled up too.
+/// How long lines wait for a full sink before they are dropped. The child itself blocks only if its segment
+/// fills up too.
 const TIMEOUT: Duration = Duration::from_millis(100);
-/// Bytes of a line without an end that stay in the segment, so that the next daemon can go on with it.
+/// How many bytes of an unfinished line stay in the segment, so that the next daemon can continue it.
 const MAX_UNFINISHED: u64 = 1 << 20;
-/// How long losses are gathered before they are said.
+/// How long losses are accumulated before they are reported.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What the logger keeps of one child.
+/// The logger's state for one pipe of a child.
 pub(super) struct LineSplitter {
     pub(super) source: Arc<Source>,
     sinks: Arc<Sinks>,
     followers: broadcast::Sender<Arc<Line>>,
     bucket: Option<Box<Bucket>>,
     turn: Turn,
-    /// Number of the next line.
+    /// The number of the next line.
     seq: u64,
     /// The line that has no newline yet.
     unfinished: Vec<u8>,
-    /// Of a long line: what has become of the pieces before it.
+    /// What happened to the earlier pieces of an overlong line, if one is in progress.
     long: Option<Long>,
-    /// A long line has ended: others may have waited for it.
+    /// Whether a long line has just ended. Other services may be waiting to write to the same file.
     line_ended: bool,
-    /// Position after the last byte taken.
+    /// The segment position after the last byte processed.
     position: u64,
     missed: Missed,
-    /// When they have to be said.
+    /// When the losses must be reported.
     say_at: Option<Time>,
     flow: Flow,
 }
 
-/// Pieces of a line that is longer than [`MAX_LINE`].
+/// The state of a line that is longer than [`MAX_LINE`] and is passed on in pieces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Long {
-    /// So many bytes were passed on.
+    /// This many bytes have been passed on.
     Passed(u64),
-    /// The line does not count any more, by its rate limit.
+    /// The rate limit has dropped the line, so the rest of it is discarded.
     Dropped,
 }
 
-/// Whether lines are passed on.
+/// Whether lines are currently passed on to the sinks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Flow {
-    /// As they come.
+    /// Lines are passed on as they arrive.
     Free,
-    /// A sink is full: they stay in the segment until then.
+    /// A sink is full or busy, so lines stay in the segment until this deadline.
     Waiting(Time),
-    /// It has been full for too long: they are dropped until it has room.
+    /// The deadline has passed, so lines are dropped until the sink has space.
     Dropping,
 }
 
-/// Lines lost and not yet said.
+/// The lines that were lost and not yet reported, by cause.
 #[derive(Clone, Copy, Debug, Default)]
 struct Missed {
     rate: u64,
     slow: u64,
     room: u64,
-    /// Bytes.
+    /// The number of bytes that the keeper discarded while no daemon was running.
     away: u64,
 }
 
-/// What became of one look.
+/// The result of [`LineSplitter::poll`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Look {
-    /// Nothing was there.
+    /// There was no new output.
     Nothing,
-    /// Something was, and there may be more.
+    /// Some output was processed, and there may be more.
     Something,
-    /// It has to wait for room; see [`LineSplitter::due`].
+    /// Output is waiting for a sink; see [`LineSplitter::next_deadline`].
     Later,
 }
 
@@ -101,7 +106,7 @@ impl LineSplitter {
         followers: broadcast::Sender<Arc<Line>>,
         rate: Option<RateLimit>,
     ) -> LineSplitter {
-        // Lines are numbered through the deaths of daemons.
+        // Line numbers continue across daemon restarts.
         let seq = lock(&source.intake).pipe.first_line();
         let bucket = rate.map(|limit| Box::new(Bucket::new(limit, clock::now())));
         LineSplitter {
@@ -121,7 +126,7 @@ impl LineSplitter {
         }
     }
 
-    /// Moves what the child has written one piece further: into the segment, into lines, to the sinks.
+    /// Moves one chunk of output along: from the pipe into the segment, and from there as lines to the sinks.
     pub(super) fn look(&mut self) -> Look {
         let source = self.source.clone();
         let mut intake = lock(&source.intake);
@@ -162,18 +167,18 @@ impl LineSplitter {
         Look::Something
     }
 
-    /// Asks what the keeper had to throw away.
+    /// Accounts for the output that the keeper had to discard.
     pub(super) fn look_for_missed(&mut self) {
         let bytes = lock(&self.source.intake).pipe.take_missed();
         if bytes > 0 {
-            // How many lines that were nobody knows.
+            // The number of lines is unknown, so count one.
             self.missed.away += bytes;
             self.source.count_dropped(1);
             self.say_soon();
         }
     }
 
-    /// When it has to be looked at again at the latest.
+    /// Returns the time by which this splitter must be polled again.
     pub(super) fn due(&self) -> Option<Time> {
         match self.flow {
             Flow::Waiting(until) => Some(self.say_at.map_or(until, |say| say.min(until))),
@@ -181,17 +186,17 @@ impl LineSplitter {
         }
     }
 
-    /// Whether lines stay in the segment because a sink is full, not because of another's long line.
+    /// Returns whether lines are waiting for a full sink, as opposed to another service's long line.
     pub(super) fn needs_room(&self) -> bool {
         matches!(self.flow, Flow::Waiting(_)) && self.source.may_write()
     }
 
-    /// Whether a long line has ended since this was asked last.
+    /// Returns whether a long line has ended since the last call.
     pub(super) fn take_line_ended(&mut self) -> bool {
         std::mem::take(&mut self.line_ended)
     }
 
-    /// Says what was lost, if it is time.
+    /// Reports the losses if the report is due.
     pub(super) fn say_if_due(&mut self, now: Time) {
         if self.say_at.is_some_and(|at| at <= now) {
             self.say_at = Some(now + REPORT_INTERVAL);
@@ -214,9 +219,9 @@ impl LineSplitter {
         matches!(self.flow, Flow::Waiting(_))
     }
 
-    /// Says in the stream what was lost; later, if that would be lost too.
+    /// Writes a notice about lost lines into the stream. It is postponed if the notice would be lost too.
     pub(super) fn say(&mut self) {
-        // Not in the middle of a line.
+        // Do not interrupt a long line.
         if self.say_at.is_none() || self.long.is_some() || !self.sinks.have_room(&self.source.sinks) {
             return;
         }
@@ -224,7 +229,7 @@ impl LineSplitter {
         let missed = std::mem::take(&mut self.missed);
         if missed.away > 0 {
             let text = format!(
-                "woodward: {} bytes dropped: no room for them while the daemon was down\n",
+                "woodward: {} bytes dropped: the log buffer was full while the daemon was down\n",
                 missed.away
             );
             self.pass(text.into_bytes(), 1, 0);
@@ -232,7 +237,7 @@ impl LineSplitter {
         for (lines, why) in [
             (missed.rate, " by log_rate_limit"),
             (missed.slow, ": the log destination is too slow"),
-            (missed.room, ": no room for them in the run directory"),
+            (missed.room, ": no space left in the run directory"),
         ] {
             if lines > 0 {
                 let some = if lines == 1 { "line" } else { "lines" };
@@ -241,8 +246,11 @@ impl LineSplitter {
         }
     }
 
-    /// The segment is full or the run directory is: what was read counts as dealt with, and if that is not enough,
-    /// what stands in the FIFO is thrown away, `generation` has written it. Bytes moved.
+    /// Frees space when the segment or the run directory is full, and returns the number of bytes taken from
+    /// the FIFO.
+    ///
+    /// First, everything that was read is marked as consumed. If that is not enough, the contents of the
+    /// FIFO, which `generation` wrote, are discarded.
     fn make_room(&mut self, pipe: &mut LogPipe, generation: u64) -> usize {
         let read = pipe.position().saturating_sub(self.unfinished.len() as u64);
         let _ = pipe.consumed(read, self.seq);
@@ -251,11 +259,11 @@ impl LineSplitter {
         {
             return moved;
         }
-        // There is still something to be read first.
+        // Read the rest of the segment before discarding anything.
         if pipe.unread().unwrap_or(0) > 0 {
             return 0;
         }
-        // Who waits for a line to call the service ready gets it all the same.
+        // A `ready.log` probe must still see its line, even though the line is discarded.
         let thrown =
             pipe.discard_seen(|bytes| self.source.tell_waiters(generation, bytes)).unwrap_or_default();
         if thrown.bytes > 0 {
@@ -264,14 +272,14 @@ impl LineSplitter {
         usize::try_from(thrown.bytes).unwrap_or(usize::MAX)
     }
 
-    /// What still comes is somebody else's.
+    /// Finishes the current generation's output and attributes further output to `turn`.
     fn hand_over_to(&mut self, turn: Turn) {
         self.close();
         self.say();
         self.turn = turn;
     }
 
-    /// Takes bytes of one generation; `position` is the one after the last of them.
+    /// Processes bytes of one generation. `position` is the segment position after them.
     fn take(&mut self, mut bytes: Vec<u8>, position: u64) {
         self.position = position;
         match memchr::memrchr(b'\n', &bytes) {
@@ -282,7 +290,7 @@ impl LineSplitter {
             None => self.unfinished = bytes,
         }
         if self.unfinished.len() > MAX_LINE + GOES_ON.len() {
-            // Something is left, so that there is more to come when the line ends.
+            // Hold back at least one byte, so that the last piece of the line is not empty.
             let pieces = (self.unfinished.len() - 1) / MAX_LINE * MAX_LINE;
             let rest = self.unfinished.split_off(pieces);
             let bytes = std::mem::replace(&mut self.unfinished, rest);
@@ -295,7 +303,7 @@ impl LineSplitter {
         ring.set_open(self.seq, clock::wall(), self.turn.generation, &self.unfinished);
     }
 
-    /// Nothing more will come of the unfinished line.
+    /// Terminates the unfinished line and passes it on.
     fn close(&mut self) {
         if self.unfinished.is_empty() {
             return;
@@ -306,7 +314,7 @@ impl LineSplitter {
         lock(&self.source.ring).set_open(0, 0, 0, &[]);
     }
 
-    /// Whole lines that count for the rate limit, or a piece of one.
+    /// Applies the rate limit to whole lines, or to a piece of a long line, and passes on what remains.
     fn pass_limited(&mut self, mut bytes: Vec<u8>, position: u64) {
         self.source.tell_waiters(self.turn.generation, &bytes);
         let piece = !bytes.ends_with(b"\n");
@@ -322,7 +330,7 @@ impl LineSplitter {
         let mut lines = memchr::memchr_iter(b'\n', &bytes).count();
         let mut dropped = 0;
         if let Some(bucket) = &mut self.bucket {
-            // A line counts when it begins.
+            // A line counts against the limit when it begins.
             let begun = usize::from(matches!(long, Some(Long::Passed(_))));
             let wanted = lines + usize::from(piece) - begun;
             let given = bucket.take(wanted, clock::now());
@@ -354,12 +362,13 @@ impl LineSplitter {
         self.pass_before(bytes, offset, lines as u64, dropped, position);
     }
 
-    /// Whole lines to everybody who wants them.
+    /// Passes whole lines to the ring, the followers and the sinks.
     fn pass(&mut self, bytes: Vec<u8>, lines: u64, position: u64) {
         self.pass_before(bytes, 0, lines, 0, position);
     }
 
-    /// As [`LineSplitter::pass`]; so many lines after them were dropped, which leaves a gap in the numbers.
+    /// Like [`LineSplitter::emit`], but `dropped` lines follow the batch, which leaves a gap in the line
+    /// numbers.
     fn pass_before(&mut self, bytes: Vec<u8>, offset: u64, lines: u64, dropped: u64, position: u64) {
         let (at, seq, turn) = (clock::wall(), self.seq, self.turn);
         let next = seq + lines + dropped;
@@ -380,7 +389,7 @@ impl LineSplitter {
                 let path = self.source.path.to_string();
                 let stream = self.source.stream();
                 let line = Line { seq, at, path, generation: turn.generation, text, stream };
-                // Nobody follows any more: nobody misses it.
+                // A send error only means that the last follower has left.
                 let _ = self.followers.send(Arc::new(line));
             });
         }

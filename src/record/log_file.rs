@@ -1,8 +1,11 @@
-//! The log file of one service, or of several: whole lines of each, one rotation.
+//! A log file that one or several services write to. Their lines are never interleaved, and they share one
+//! rotation.
 //!
-//! A long line comes in pieces, as it is read: the file holds them together. While it is on its way the lines of the other
-//! services wait in their segments, for [`WAIT`] at most. A daemon that dies in the middle of a line leaves its beginning in the
-//! file and all of it in the segment; the next one goes on where the file ends.
+//! A long line arrives in pieces as it is read. Until it is complete, the lines of other services wait in
+//! their segments, for at most [`LONG_LINE_TIMEOUT`].
+//!
+//! If the daemon dies in the middle of a line, the beginning is in the file and the whole line is in the
+//! segment. The next daemon continues where the file ends.
 
 use std::borrow::Cow;
 use std::path::PathBuf;
@@ -18,10 +21,11 @@ use super::{format, lock};
 use crate::os::clock;
 use crate::plan::{Stamp, WorkerPlan};
 
-/// How long a line that is not finished keeps the others from a file: whoever writes it as one has long done so.
+/// How long an unfinished line may keep other services from writing to the file. A program that writes a line
+/// in one go needs far less.
 pub(super) const WAIT: Duration = Duration::from_secs(if cfg!(test) { 60 } else { 1 });
 
-/// The file.
+/// A log file, shared by all services that write to it.
 #[derive(Debug)]
 pub(super) struct LogFile {
     pub(super) path: PathBuf,
@@ -29,29 +33,29 @@ pub(super) struct LogFile {
     /// This has a lock of its own, because the writer's lock is held while a disk hangs.
     spans: Arc<Mutex<Spans>>,
     shares: Mutex<Vec<Weak<Share>>>,
-    /// The service whose line is on its way, by its number with the logger.
+    /// The logger token of the service whose long line is in progress.
     line_of: Mutex<Option<u64>>,
 }
 
 #[derive(Debug)]
 struct Writer {
     file: Guarded,
-    /// Somebody has written to it since this daemon began.
+    /// Whether this daemon has written to the file.
     begun: bool,
     long: Option<Long>,
 }
 
-/// The line at the end of the file that has no end yet.
+/// The unfinished line at the end of the file.
 #[derive(Clone, Copy, Debug)]
 struct Long {
     token: u64,
-    /// Bytes of it that are in the file.
+    /// How many of its bytes are in the file.
     written: u64,
-    /// By an earlier daemon: they come again.
+    /// Whether an earlier daemon wrote those bytes, so that they will be read from the segment again.
     again: bool,
 }
 
-/// What one service has to do with a file: what its tree says of it.
+/// One service's handle to a log file, with that service's settings from the tree file.
 #[derive(Debug)]
 pub(super) struct Share {
     pub(super) log: Arc<LogFile>,
@@ -73,7 +77,7 @@ impl LogFile {
         }
     }
 
-    /// One more service writes to it.
+    /// Registers another service as a writer of this file.
     pub(super) fn share(
         self: Arc<LogFile>,
         worker: &WorkerPlan,
@@ -88,12 +92,12 @@ impl LogFile {
         share
     }
 
-    /// Whether the lines of this one may follow now.
+    /// Returns whether the service with this token may write now.
     pub(super) fn is_free_for(&self, token: u64) -> bool {
         lock(&self.line_of).is_none_or(|other| other == token)
     }
 
-    /// A line of this one is on its way, or has ended.
+    /// Notes that the service with this token has begun (`open`) or finished a long line.
     pub(super) fn set_line(&self, token: u64, open: bool) {
         let mut line_of = lock(&self.line_of);
         match open {
@@ -103,11 +107,11 @@ impl LogFile {
         }
     }
 
-    /// Opens it anew if it has been moved; one that was deleted is there again.
+    /// Reopens the file if it has been moved, and recreates it if it has been deleted.
     pub(super) fn look(&self) {
         let mut writer = lock(&self.writer);
         if writer.begun {
-            // What cannot be opened is said with the next line.
+            // If the file cannot be opened, the next write reports that.
             let _ = writer.file.file.look();
         }
     }
@@ -116,12 +120,12 @@ impl LogFile {
         lock(&self.writer).file.name()
     }
 
-    /// Why it cannot be written.
+    /// Returns the error of the last failed write.
     pub(super) fn error(&self) -> String {
         lock(&self.writer).file.error.clone()
     }
 
-    /// Until it is dropped whoever writes to this file waits, as on a disk that hangs.
+    /// Simulates a hung disk: writes to this file block until the returned guard is dropped.
     #[cfg(test)]
     pub(super) fn hang(&self) -> impl Sized {
         lock(&self.writer)
@@ -129,7 +133,7 @@ impl LogFile {
 }
 
 impl Share {
-    /// Appends what has been read of the service.
+    /// Appends a batch of the service's output.
     pub(super) fn write(&self, batch: &Batch) -> Outcome {
         let mut writer = lock(&self.log.writer);
         let (max_size, keep, access) = self.rules();
@@ -177,7 +181,8 @@ impl Share {
         }
     }
 
-    /// The tightest size, the most old files, and the rights that somebody has written down.
+    /// Combines the settings of all writers: the smallest size limit, the most rotated files, and the first
+    /// configured permissions.
     fn rules(&self) -> (Option<u64>, u32, Arc<Access>) {
         let shares = lock(&self.log.shares);
         let all: Vec<Arc<Share>> = shares.iter().filter_map(Weak::upgrade).collect();
@@ -187,7 +192,7 @@ impl Share {
         (max_size, keep, access.unwrap_or_else(|| self.access.clone()))
     }
 
-    /// Whether what the file ends with is the beginning of this batch; how much of its text.
+    /// If the file ends with the beginning of this batch, returns how many bytes of it are already written.
     fn begins(&self, unfinished: &Unfinished, batch: &Batch) -> Option<u64> {
         let stamp = self.stamp_of(batch).len();
         let text = unfinished.start.get(stamp..).filter(|text| !text.is_empty())?;
@@ -199,7 +204,7 @@ impl Share {
         same.then_some(written)
     }
 
-    /// In front of each line.
+    /// Returns the prefix of each line: the timestamp, the stream name, both or neither.
     fn stamp_of(&self, batch: &Batch) -> String {
         let mut stamp = String::new();
         if matches!(self.stamp, Stamp::Time | Stamp::Both) {

@@ -1,6 +1,6 @@
-//! The logger: one thread that reads what all children write. Without output it sleeps for ever.
+//! The logger: one thread that reads the output of all children. It sleeps while there is none.
 //!
-//! It never waits for anything but output: whatever may be slow stands behind a [`super::device`].
+//! It only ever waits for output. Every destination that may be slow has its own sink thread.
 
 use std::collections::{HashMap, HashSet};
 use std::io;
@@ -17,17 +17,18 @@ use super::line_splitter::{LineSplitter, Look};
 use super::lock;
 use crate::os::clock;
 
-/// The token of the bell.
+/// The epoll token of the eventfd that wakes the thread.
 const BELL: u64 = 0;
-/// Pieces of one child that are dealt with before it is the next one's turn.
+/// The number of chunks that are processed for one child before the next child gets its turn.
 const PIECES_PER_TURN: usize = 16;
 
-/// The door to the thread, which ends when this is dropped.
+/// A handle to the logger thread. The thread exits when this is dropped.
 pub(super) struct Logger {
     commands: Mutex<Sender<Command>>,
     bell: Arc<Bell>,
 }
 
+/// Wakes the logger thread when there are commands.
 struct Bell {
     event: EventFd,
     rung: AtomicBool,
@@ -73,39 +74,40 @@ impl Logger {
         Ok(Logger { commands: Mutex::new(sender), bell })
     }
 
-    /// Reads this one too.
+    /// Starts reading another pipe.
     pub(super) fn add(&self, splitter: LineSplitter) {
         self.tell(Command::Add(Box::new(splitter)));
     }
 
-    /// Reads it to its end, and then no more.
+    /// Reads the remaining output of a pipe, and then stops reading it.
     pub(super) fn remove(&self, token: u64) {
         self.tell(Command::Remove(token));
     }
 
-    /// A generation has begun or ended.
+    /// Polls one pipe, because a generation has started or exited.
     pub(super) fn look_at(&self, token: u64) {
         self.tell(Command::LookAt(token));
     }
 
-    /// The keeper has read what was written meanwhile, and now it is our turn again.
+    /// Polls all pipes, because the keeper has handed them back after draining them.
     pub(super) fn look_at_all(&self) {
         self.tell(Command::LookAtAll);
     }
 
-    /// A device that was full has room again.
+    /// Polls the pipes that wait for a sink, because a full sink has space again.
     pub(super) fn look_at_blocked(&self) {
         self.tell(Command::LookAtBlocked);
     }
 
-    /// Resolves when what these have written until now has been cut into lines, whatever others write meanwhile.
+    /// Resolves when the output so far of these pipes has been split into lines, even if other children keep
+    /// writing.
     pub(super) fn read_out(&self, tokens: HashSet<u64>) -> oneshot::Receiver<()> {
         let (done, read) = oneshot::channel();
         self.tell(Command::ReadOut(tokens, done));
         read
     }
 
-    /// Resolves when all that was written before has been cut into lines and handed to the sinks.
+    /// Resolves when all output so far has been split into lines and passed to the sinks.
     pub(super) fn settled(&self) -> oneshot::Receiver<()> {
         let (done, settled) = oneshot::channel();
         self.tell(Command::Settle(done));
@@ -113,7 +115,7 @@ impl Logger {
     }
 
     fn tell(&self, command: Command) {
-        // A thread that is gone hears nothing, and there is nobody left to hear of it.
+        // Sending fails only if the thread has exited, and then there is nothing to do.
         let _ = lock(&self.commands).send(command);
         if !self.bell.rung.swap(true, Ordering::AcqRel) {
             let _ = self.bell.event.write(1);
@@ -131,13 +133,13 @@ struct Thread {
     epoll: Epoll,
     bell: Arc<Bell>,
     commands: Receiver<Command>,
-    /// Boxed: a table has room for twice as many.
+    /// The splitters are boxed, because a hash table allocates up to twice as many slots as it uses.
     splitters: HashMap<u64, Box<LineSplitter>>,
-    /// Had more to say when their slice was over.
+    /// The pipes that had more output when their turn ended.
     again: HashSet<u64>,
-    /// Have losses to be said, or wait for a device that is full.
+    /// The pipes that have a deadline: they have losses to report, or wait for a full sink.
     timed: HashSet<u64>,
-    /// Who waits for which of them to be read to the end.
+    /// The pending drain requests, each with the pipes that it still waits for.
     reading_out: Vec<(HashSet<u64>, oneshot::Sender<()>)>,
     settling: Vec<oneshot::Sender<()>>,
 }
@@ -169,31 +171,33 @@ impl Thread {
                 }
             }
             for (_, done) in self.reading_out.extract_if(.., |(tokens, _)| tokens.is_empty()) {
-                // Whoever asked may have gone away.
+                // The requester may have given up.
                 let _ = done.send(());
             }
             self.see_to_timed();
         }
     }
 
-    /// For ever, unless something waits.
+    /// Returns the epoll timeout, which is infinite unless work or a deadline is pending.
     fn timeout(&self) -> EpollTimeout {
         if !self.again.is_empty() || (!self.settling.is_empty() && !self.is_held_back()) {
             return EpollTimeout::ZERO;
         }
         let times = self.timed.iter().filter_map(|token| self.splitters.get(token)?.due());
         let Some(next) = times.min() else { return EpollTimeout::NONE };
-        // One more, so that it is not a moment too early.
+        // Add a millisecond so as not to wake up just before the deadline.
         let ms = next.since(clock::now()).as_millis() + 1;
         EpollTimeout::from(u16::try_from(ms).unwrap_or(u16::MAX))
     }
 
-    /// Whether lines wait for a device that is full. They are its own next, or dropped when they have waited too long.
+    /// Returns whether any lines wait for a full sink. They will be passed on when it has space, or dropped
+    /// after a timeout.
     fn is_held_back(&self) -> bool {
         self.timed.iter().any(|token| self.splitters.get(token).is_some_and(|splitter| splitter.needs_room()))
     }
 
-    /// Nobody has anything to say any more. Who waited for that may end the program, so losses are said now.
+    /// Answers the settle requests now that no output is left. Losses are reported first, because the
+    /// requester may exit the program.
     fn settle(&mut self) {
         for token in &self.timed {
             if let Some(splitter) = self.splitters.get_mut(token) {
@@ -205,7 +209,7 @@ impl Thread {
         }
     }
 
-    /// Carries commands out; `false`: it is over.
+    /// Executes the queued commands. Returns `false` if the thread must exit.
     fn obey(&mut self, ready: &mut HashSet<u64>) -> bool {
         let _ = self.bell.event.read();
         self.bell.rung.store(false, Ordering::Release);
@@ -213,18 +217,20 @@ impl Thread {
             match command {
                 Command::Add(splitter) => {
                     let token = splitter.source.token;
-                    // Edges: a FIFO that is the keeper's to read must not keep this thread awake.
+                    // Use edge triggering, so that a FIFO that the keeper is responsible for does not keep
+                    // this thread awake.
                     let event = EpollEvent::new(EpollFlags::EPOLLIN | EpollFlags::EPOLLET, token);
-                    // Only a lack of kernel memory could refuse it; then it is read when it begins and ends.
+                    // This fails only if the kernel is out of memory. The pipe is then read only when a
+                    // generation starts or exits.
                     let _ = self.epoll.add(lock(&splitter.source.intake).pipe.reader(), event);
                     self.splitters.insert(token, splitter);
-                    // Something of an earlier daemon may be there.
+                    // An earlier daemon may have left unread output.
                     ready.insert(token);
                 }
                 Command::Remove(token) => {
                     let Some(mut splitter) = self.splitters.remove(&token) else { continue };
                     while splitter.look() == Look::Something {}
-                    // Nobody waits for the end of its last line.
+                    // Other services must not keep waiting for the end of its last line.
                     splitter.source.set_line(false);
                     let _ = self.epoll.delete(lock(&splitter.source.intake).pipe.reader());
                 }
@@ -263,7 +269,7 @@ impl Thread {
         }
     }
 
-    /// Whose time has come says what it lost, or waits no longer.
+    /// Reports the losses that are due, and polls the pipes whose wait has timed out.
     fn see_to_timed(&mut self) {
         if self.timed.is_empty() {
             return;

@@ -1,16 +1,18 @@
-//! Everything observable that woodward writes: facts, the lines of its children, the history.
+//! Records everything observable: events, the output of services, and the history. The code calls an event a
+//! *fact*.
 //!
 //! ```text
-//! kernel ──► fact ──► memory, run state ┬──► history (disk)
-//!                                       ├──► journal, or console
-//!                                       └──► followers
-//! child ──► FIFO ──► segment ──► logger: lines ──► ring (memory)
-//!                                       ├──► journal, console or file
-//!                                       └──► followers, readiness by log
+//! dispatcher ──► event ──► memory, run state ┬──► history (disk)
+//!                                            ├──► journal, or console
+//!                                            └──► followers
+//! service ──► FIFO ──► segment ──► logger: lines ──► ring (memory)
+//!                                            ├──► journal, console or file
+//!                                            └──► followers, `ready.log` probes
 //! ```
 //!
-//! Nothing in this room ever makes a child or the daemon wait: what is slow (disk, journal, console) has a thread of its
-//! own behind a bounded queue, and what does not fit is dropped, counted, and shown in the stream it is missing from.
+//! Nothing in this module makes a service or the daemon wait. Each slow destination (disk, journal, console)
+//! has its own thread behind a bounded queue. Data that does not fit is dropped and counted, and the loss is
+//! reported in the stream that lacks it.
 
 mod access;
 pub mod availability;
@@ -21,7 +23,7 @@ pub mod fact;
 mod files;
 pub mod format;
 mod line_splitter;
-/// Its name in version 0.1.
+/// The name of the `format` module in version 0.1.
 #[doc(hidden)]
 pub use format as words;
 mod diagnostics;
@@ -82,49 +84,51 @@ use tally::{Counts, Tally};
 use view::View;
 use why::{Known, Why};
 
-/// Facts and lines that a slow follower may be behind before it misses some.
+/// The number of events or lines by which a follower may lag before it misses some.
 const FOLLOWER_QUEUE: usize = 1024;
-/// For as many facts at once, and bytes of their lines, room is made beforehand.
+/// The most events, and the most bytes of encoded events, for which a batch preallocates memory.
 const MANY: (usize, usize) = (64, 16 << 10);
-/// Longest that an answer waits for the logger.
+/// The longest time that a request waits for the logger or the sinks.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Where a daemon records.
+/// The directories, sockets and settings that a [`Record`] uses.
 #[derive(Clone, Debug)]
 pub struct Places {
-    /// Run state, dies with the boot: log pipes and segments.
+    /// The run directory, which holds the log pipes and segments. It is valid for one boot.
     pub run: PathBuf,
-    /// History; `None`: kept in memory only.
+    /// The history directory. With `None`, events are not stored on disk.
     pub history: Option<PathBuf>,
-    /// The journal's socket for native records; the journal is there if this is. [`JOURNAL`] but in tests.
+    /// The path of journald's native socket. journald counts as available if this path exists. It is
+    /// [`JOURNAL`] except in tests.
     pub journal: PathBuf,
-    /// How much is kept, and how it looks.
+    /// The settings that limit how much is kept and choose the output format.
     pub settings: Settings,
-    /// Standard output and error are woodward's to write to; false inside another program.
+    /// Whether woodward may write to standard output and error. It is false when woodward is embedded in
+    /// another program.
     pub console: bool,
 }
 
 impl Places {
-    /// The usual journal, default settings.
+    /// Returns a configuration with the standard journal socket and the default settings.
     pub fn new(run: PathBuf, history: Option<PathBuf>) -> Places {
         Places { run, history, journal: PathBuf::from(JOURNAL), settings: Settings::default(), console: true }
     }
 }
 
-/// Where journald listens.
+/// The path of journald's native socket.
 pub const JOURNAL: &str = "/run/systemd/journal/socket";
 
-/// Who asks, for the record.
+/// The operator who made a request, as recorded in events.
 #[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct Who {
-    /// Login name or uid.
+    /// The login name or user ID.
     pub by: String,
-    /// What they wrote with it (`hold -m`).
+    /// The operator's comment, as given with `hold -m`.
     pub text: Option<String>,
 }
 
 impl std::fmt::Display for Who {
-    /// `ana: "mirror is being moved"`.
+    /// Formats as `ana: "mirror is being moved"`.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match &self.text {
             Some(text) => write!(f, "{}: \"{text}\"", self.by),
@@ -136,22 +140,22 @@ impl std::fmt::Display for Who {
 /// One line of output of a child.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct Line {
-    /// Grows by one with each line of this child.
+    /// The line number within this child's output.
     pub seq: u64,
     /// When it was read, in milliseconds since 1970, UTC. 0 means that the time is unknown.
     pub at: u64,
-    /// Path of the child.
+    /// The path of the child.
     pub path: String,
-    /// Of which generation.
+    /// The generation that wrote the line.
     pub generation: u64,
-    /// Without the newline; bytes that are not UTF-8 are replaced.
+    /// The text without its newline. Invalid UTF-8 is replaced.
     pub text: String,
-    /// `stdout` or `stderr`, where the tree keeps them apart; the lines of each are numbered by themselves.
+    /// `stdout` or `stderr`, if the tree keeps the two separate. Each stream then has its own line numbers.
     #[serde(default)]
     pub stream: Option<String>,
 }
 
-/// The record of one daemon. Cheap to clone; no call blocks.
+/// A handle to one daemon's events and service output. It is cheap to clone, and no call blocks.
 #[derive(Clone, Debug)]
 pub struct Record(Arc<Inner>);
 
@@ -163,7 +167,7 @@ struct Inner {
     #[cfg(feature = "full")]
     tally: Mutex<Tally>,
     recent: Mutex<Recent>,
-    /// Facts that are in memory only so far.
+    /// Events that are in memory but have not been passed to the sinks yet.
     fresh: Mutex<Fresh>,
     facts: broadcast::Sender<Arc<FactLine>>,
     streams: Mutex<Streams>,
@@ -172,12 +176,13 @@ struct Inner {
     sinks: Arc<Sinks>,
 }
 
-/// Facts, and how the history has them.
+/// A batch of events, together with their encoding as history lines.
 #[derive(Debug, Default)]
 struct Fresh {
     facts: Vec<FactLine>,
     lines: Vec<u8>,
-    /// How many there were the last time, and how long their lines: many restarts at once make as many again.
+    /// The event count and encoded size of the previous batch. They are used to preallocate, because batches
+    /// are similar during a burst of restarts.
     usual: (usize, usize),
 }
 
@@ -192,16 +197,16 @@ impl Fresh {
 
 #[derive(Debug, Default)]
 struct Streams {
-    /// By the names of their pipes: that of standard output is the path.
+    /// The sources by pipe name. The pipe of standard output is named after the service's path.
     by_path: BTreeMap<Arc<str>, Arc<Source>>,
-    /// Number of the last one with the logger.
+    /// The logger token that was assigned last.
     last: u64,
     /// The times that the previous daemon saved, for pipes that are not open yet.
     saved: LineTimes,
 }
 
 impl Streams {
-    /// Those of these children and everything below them; none: all.
+    /// Returns the sources at or below any of `paths`, or all sources if `paths` is empty.
     fn of(&self, paths: &[String]) -> impl Iterator<Item = &Arc<Source>> {
         self.by_path.values().filter(move |source| {
             paths.is_empty() || paths.iter().any(|path| format::is_within(&source.path, path))
@@ -210,9 +215,10 @@ impl Streams {
 }
 
 impl Record {
-    /// Opens the history and the places for logs, starts the threads. Must be called inside the tokio runtime.
+    /// Opens the history and the log directories, and starts the threads. Must be called within a tokio
+    /// runtime.
     ///
-    /// `os`: the keeper shares the log pipes and drains them while the daemon is away; `None`: nobody does.
+    /// If `os` is given, the keeper shares the log pipes and drains them while no daemon is running.
     pub fn open(places: Places, os: Option<Os>) -> io::Result<Record> {
         let back = Back::default();
         let logger = Arc::new(Logger::start()?);
@@ -246,42 +252,43 @@ impl Record {
             Some(boot) => started.with("boot", boot),
             None => started,
         };
-        // Whether numbers of facts and incidents go on after those of an earlier daemon.
+        // `follows` means that event and incident numbers continue from an earlier daemon.
         inner.fact(if follows { started.with("follows", true) } else { started });
         inner.keep();
         Ok(Record(inner))
     }
 
-    /// Records a fact; its `seq` is filled in here. It is in memory at once, and everywhere else with the next
-    /// [`Record::keep`].
+    /// Records an event and assigns its `seq`. The event is in memory at once, and reaches the sinks with the
+    /// next [`Record::keep`].
     pub fn fact(&self, line: FactLine) {
         self.0.fact(line);
     }
 
-    /// Facts recorded since the last time go to the run state, the history, the journal: once per turn of the kernel, before
-    /// anybody is answered, so that many facts cost one system call each.
+    /// Passes the events recorded since the last call to the run state, the history and the journal. The
+    /// dispatcher calls this once per turn, before it answers any request, so that a batch of events costs
+    /// one system call per destination.
     pub fn keep(&self) {
         self.0.keep();
     }
 
-    /// Facts kept in memory about `path` and everything below it (`""`: all), oldest first.
+    /// Returns the events in memory at or below `path`, oldest first. An empty path selects all.
     pub fn facts(&self, path: &str) -> Vec<Arc<FactLine>> {
         lock(&self.0.ledger).within(path).into_iter().map(Arc::new).collect()
     }
 
-    /// The same by the clock as it is now: it may have been set since.
+    /// Like [`Record::facts`], but corrects the timestamps for later changes of the wall clock.
     pub fn steady_facts(&self, path: &str) -> Vec<Arc<FactLine>> {
         lock(&self.0.ledger).steady_within(path).into_iter().map(Arc::new).collect()
     }
 
-    /// All facts there are: the history of all daemons, or, if none is kept, what is in memory. Reading it may take
-    /// a while, and a thread of its own.
+    /// Returns the events of all daemons from the history, or the events in memory if there is no history.
+    /// Reading can be slow, so it runs on a blocking thread.
     pub async fn history(&self) -> Vec<FactLine> {
         self.keep();
         let _ = tokio::time::timeout(TIMEOUT, self.0.sinks.flushed()).await;
         let read = match self.0.places.history.clone() {
             Some(dir) => {
-                // What a full or slow disk has not got stands in the run state.
+                // Events that have not reached a full or slow disk are still in the run state.
                 let run = self.0.places.run.clone();
                 tokio::task::spawn_blocking(move || history::read_with(Some(&dir), Some(&run))).await.ok()
             }
@@ -293,46 +300,47 @@ impl Record {
         }
     }
 
-    /// Takes `tracing` events as woodward's own diagnostics: for the daemon to make it the program's.
+    /// Returns the `tracing` dispatcher for woodward's own diagnostics, which the daemon installs globally.
     pub fn diagnostics(&self) -> tracing::Dispatch {
         self.0.sinks.own()
     }
 
-    /// The greatest number of an incident that this or an earlier daemon of this boot has recorded and that is still known:
-    /// the next one's has to be greater.
+    /// Returns the highest known incident number of this or an earlier daemon of this boot. New incidents
+    /// must have higher numbers.
     pub fn last_incident(&self) -> u64 {
         lock(&self.0.ledger).last_incident()
     }
 
-    /// Up to which fact people have been told what concerns them, by this or an earlier daemon of this boot.
+    /// Returns the sequence number up to which this or an earlier daemon of this boot has sent alerts.
     #[cfg(feature = "full")]
     pub(crate) fn told(&self) -> Option<u64> {
         recent::told(&self.0.places.run)
     }
 
-    /// Up to this one they have.
+    /// Stores that alerts have been sent for all events up to `seq`.
     #[cfg(feature = "full")]
     pub(crate) fn set_told(&self, seq: u64) {
         recent::set_told(&self.0.places.run, seq);
     }
 
-    /// What was counted of one child since this daemon's start.
+    /// Returns the counters of one child since this daemon started.
     #[cfg(feature = "full")]
     pub fn counts(&self, path: &str) -> Counts {
         lock(&self.0.tally).of(path)
     }
 
-    /// Facts from now on.
+    /// Subscribes to future events.
     pub fn follow_facts(&self) -> broadcast::Receiver<Arc<FactLine>> {
         self.0.facts.subscribe()
     }
 
-    /// `why PATH`: from facts, view and last lines. `zone`: seconds east of Greenwich, for times of day.
+    /// Answers `woodward why PATH` from the events, the view and the last output. `zone` is the UTC offset in
+    /// seconds.
     pub fn why(&self, path: &str, view: &View, zone: i32) -> Why {
         let facts = {
             let ledger = lock(&self.0.ledger);
             let mut incidents: Vec<u64> = ledger.within(path).iter().map(|fact| fact.incident).collect();
-            // What belongs to none: harm on purpose.
+            // Incident 0 holds the events that belong to no incident, such as injected faults.
             incidents.push(0);
             steady::steady(ledger.of_incidents(&incidents))
         };
@@ -341,7 +349,7 @@ impl Record {
         why::explain_with(&known, |ended| self.lines(&[ended.to_owned()], usize::MAX))
     }
 
-    /// The stream of one child; made at its first start, the same one for all its generations.
+    /// Returns the output stream of a child. It is created at the first start and shared by all generations.
     pub fn stream(&self, worker: &WorkerPlan, path: &str) -> io::Result<Stream> {
         let inner = &self.0;
         let source = inner.source(worker, path, worker.separate_errors.then_some(Name::Output))?;
@@ -352,20 +360,21 @@ impl Record {
         Ok(Stream { source, errors, logger: inner.logger.clone() })
     }
 
-    /// Whether an earlier daemon has left lines of this child.
+    /// Returns whether an earlier daemon left output of this child.
     pub fn has_lines(&self, path: &str) -> bool {
         [path.to_owned(), Name::Errors.pipe(path)]
             .iter()
             .any(|pipe| LogPipe::has_lines(&self.0.places.run, pipe))
     }
 
-    /// Where a child writes its output to; `None`: its output is not captured, or it was never started.
+    /// Returns the descriptor to which a child writes its output, or `None` if the output is not captured or
+    /// the child was never started.
     pub fn writer(&self, path: &str) -> Option<Arc<OwnedFd>> {
         let source = lock(&self.0.streams).by_path.get(path)?.clone();
         Some(source.writer())
     }
 
-    /// The child is no more: its streams are read to the end and its pipes removed.
+    /// Forgets a removed child: reads its remaining output and removes its pipes.
     pub fn forget(&self, path: &str) {
         #[cfg(feature = "full")]
         lock(&self.0.tally).forget(path);
@@ -377,24 +386,26 @@ impl Record {
         }
     }
 
-    /// Resolves when [`Record::lines`] has what these children have written until now: they may have just ended.
+    /// Resolves when [`Record::lines`] has everything that these children have written so far, even if they
+    /// have just exited.
     pub async fn read_out(&self, paths: &[String]) {
         let tokens = lock(&self.0.streams).of(paths).map(|source| source.token).collect();
         let _ = tokio::time::timeout(TIMEOUT, self.0.logger.read_out(tokens)).await;
     }
 
-    /// The last `n` lines of these children and everything below them, in order of time.
+    /// Returns the last `n` lines of the children at or below `paths`, oldest first.
     pub fn lines(&self, paths: &[String], n: usize) -> Vec<Arc<Line>> {
         let streams = lock(&self.0.streams);
         let (mut lines, mut since) = (Vec::new(), 0);
         let keep_last = |lines: &mut Vec<(ring::Read, Line)>| {
-            // The clock for people may have been set back since the oldest were read.
+            // Sort by monotonic time first, because the wall clock may have been set back.
             lines.sort_by_key(|(read, line)| (*read, line.at));
             lines.drain(..lines.len().saturating_sub(n));
         };
         for source in streams.of(paths) {
             lines.extend(source.last(n, since));
-            // Of thousands of services few have lines among the last: the others are not copied.
+            // With thousands of services, few contribute to the last `n` lines. Raising `since` avoids
+            // copying the lines of the others.
             if lines.len() / 2 > n {
                 keep_last(&mut lines);
                 since = lines.first().map_or(0, |(read, _)| *read);
@@ -404,7 +415,7 @@ impl Record {
         lines.into_iter().map(|(_, line)| Arc::new(line)).collect()
     }
 
-    /// Lines of one child dropped so far.
+    /// Returns the number of lines of one child that have been dropped.
     pub fn dropped(&self, path: &str) -> u64 {
         let streams = lock(&self.0.streams);
         let errors = Name::Errors.pipe(path);
@@ -412,23 +423,23 @@ impl Record {
         both.map(|source| source.dropped.load(Ordering::Relaxed)).sum()
     }
 
-    /// Lines from now on, of all children.
+    /// Subscribes to the future output of all children.
     pub fn follow_lines(&self) -> broadcast::Receiver<Arc<Line>> {
         self.0.lines.subscribe()
     }
 
-    /// Resolves when what children wrote before is in [`Record::lines`]; soon, or after two seconds.
+    /// Resolves when all output written so far is in [`Record::lines`], or after two seconds.
     pub async fn settled(&self) {
         let _ = tokio::time::timeout(TIMEOUT, self.0.logger.settled()).await;
     }
 
-    /// Log files that were moved or deleted are opened anew, also those of services that write nothing.
+    /// Reopens the log files that were moved or deleted, including those of services that write nothing.
     pub fn look_at_files(&self) {
         self.0.sinks.look_at_files();
     }
 
-    /// The daemon ends: resolves when all lines and facts are where they belong, or after `flush_within` of the
-    /// settings: a disk that hangs does not keep it.
+    /// Flushes all lines and events at daemon shutdown. Waits at most `flush_within` for the sinks, so that a
+    /// hung disk does not block the exit.
     pub async fn close(&self) {
         self.keep();
         self.settled().await;
@@ -443,7 +454,7 @@ impl Record {
         times.save(&self.0.places.run);
     }
 
-    /// The same, though more may come.
+    /// Like [`Record::close`], but for a daemon that may record more afterwards.
     pub(crate) async fn flush(&self) {
         self.keep();
         self.settled().await;
@@ -455,7 +466,7 @@ impl Record {
     }
 }
 
-/// Whenever the keeper hands the log pipes back, what it has read is looked at.
+/// Makes the logger read all segments each time the keeper hands the log pipes back.
 async fn take_over(os: Os, logger: Weak<Logger>) {
     loop {
         os.log_turn().await;
@@ -464,7 +475,7 @@ async fn take_over(os: Os, logger: Weak<Logger>) {
     }
 }
 
-/// The way back from a device to the facts.
+/// A weak reference through which a sink thread records events of its own, such as a write failure.
 #[derive(Clone, Debug, Default)]
 struct Back(Arc<OnceLock<Weak<Inner>>>);
 
@@ -478,14 +489,15 @@ impl Back {
 }
 
 impl Inner {
-    /// What reads one pipe of a child; made when it is first asked for. `None`: its output is not captured.
+    /// Returns the source for one pipe of a child, and creates it on first use. Returns `None` if the output
+    /// is not captured.
     fn source(
         self: &Arc<Inner>,
         worker: &WorkerPlan,
         path: &str,
         name: Option<Name>,
     ) -> io::Result<Option<Arc<Source>>> {
-        // Readiness by a line needs the lines, whether they go anywhere or not.
+        // A `ready.log` probe needs the output even if it is otherwise discarded.
         if worker.output == Output::Null && !matches!(worker.ready, Some(Probe::Log(_))) {
             return Ok(None);
         }
@@ -497,7 +509,7 @@ impl Inner {
         }
         let intake = Intake::new(LogPipe::open(&self.places.run, &pipe, self.os.as_ref())?);
         let mut ring = Ring::new(self.places.settings.memory_lines.bytes());
-        // What cannot be read is not shown.
+        // If the old lines cannot be read, they are simply not shown.
         let _ = intake.restore(&mut ring, &streams.saved.remove(&pipe));
         streams.last += 1;
         let source = Arc::new(Source {
@@ -528,7 +540,8 @@ impl Inner {
         lock(&self.tally).count(&line, clock::now());
         let mut ledger = lock(&self.ledger);
         line.seq = ledger.next();
-        // Under the lock, so that followers and devices see facts in their order. Without followers it is nobody's loss.
+        // Send under the lock, so that followers and sinks see events in order. A send error only means that
+        // there are no followers.
         if self.facts.receiver_count() > 0 {
             let _ = self.facts.send(Arc::new(line.clone()));
         }
@@ -544,7 +557,7 @@ impl Inner {
     }
 
     fn keep(&self) {
-        // Held to the end: what another thread keeps meanwhile comes after it.
+        // Hold this lock to the end, so that batches from different threads stay in order.
         let mut recent = lock(&self.recent);
         let (facts, lines) = lock(&self.fresh).take();
         if facts.is_empty() {
@@ -555,7 +568,7 @@ impl Inner {
     }
 }
 
-/// A panic under one of these locks leaves nothing half-done that another could trip over.
+/// Locks a mutex and ignores poisoning. A panic under these locks leaves no inconsistent state.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

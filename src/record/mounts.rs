@@ -1,17 +1,17 @@
-//! Where file systems are mounted, by the kernel's table: the file systems themselves are not asked, because one of them
-//! may hang.
+//! Finds mount points in the kernel's mount table. The file systems themselves are not accessed, because one
+//! of them may hang.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
-/// The place where the file system of an absolute path is mounted; `/` where nobody knows.
+/// Returns the mount point of the file system that contains an absolute path, or `/` if it is unknown.
 pub(super) fn of(path: &Path) -> PathBuf {
     let table = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
     in_table(&table, path)
 }
 
-/// In a table as of `proc_pid_mountinfo(5)`: the fifth word of each line is a place.
+/// Finds the mount point in a `proc_pid_mountinfo(5)` table, where it is the fifth field of each line.
 fn in_table(table: &[u8], path: &Path) -> PathBuf {
     let places =
         table.split(|byte| *byte == b'\n').filter_map(|line| line.split(|byte| *byte == b' ').nth(4));
@@ -19,7 +19,7 @@ fn in_table(table: &[u8], path: &Path) -> PathBuf {
     above.max_by_key(|place| place.components().count()).unwrap_or_else(|| PathBuf::from("/"))
 }
 
-/// A word of the table: blanks and the like are written `\040`.
+/// Decodes a path from the table, in which spaces and similar characters are octal escapes such as `\040`.
 fn place(word: &[u8]) -> PathBuf {
     let mut bytes = Vec::with_capacity(word.len());
     let mut rest = word;

@@ -1,17 +1,19 @@
-//! The older files of a rotated one: which of the names beside it are woodward's own, and the way one further.
+//! Renames and deletes the rotated files of a log, without touching files that woodward did not create.
 //!
-//! `x.log.20260101` is somebody's archive, `x.log.2` perhaps a copy that a person wants to keep. So the old files of a log are
-//! written down beside it, in `.x.log.rotated`, before they get their names:
+//! A file such as `x.log.20260101` or `x.log.2` may be an operator's archive or copy. woodward therefore
+//! lists its own rotated files in a manifest, `.x.log.rotated`, before it renames them:
 //!
 //! ```text
 //! OLD-NUMBER NEW-NUMBER SIZE MODIFIED INODE BORN
 //! ```
 //!
-//! A file is woodward's if it has one of the two numbers and is the same as written down: by inode and birth, or, restored from
-//! a backup, by size and time. A number that is somebody else's is left out. Without such a list the files may be of a woodward
-//! that wrote none: those are a chain without a gap, each with the rights that it gave, and each finished before the next began.
-//!
-//! In a directory of woodward's own, as that of the history, every number is.
+//! * A file is woodward's if it has one of the two numbers and matches the entry: by inode and creation time
+//!   or, after a restore from backup, by size and modification time.
+//! * Numbers that other files use are skipped.
+//! * Without a manifest, the files may be from an earlier release. They count as woodward's if they form an
+//!   unbroken sequence, have woodward's default permissions, and each was finished before the next was
+//!   created.
+//! * In a directory that belongs to woodward, such as that of the history, all numbered files are woodward's.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -24,19 +26,19 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::access;
 
-/// Nobody can ask for more old files: what has a higher number is a date, or a year.
+/// The most rotated files that can be configured. A higher number is a date or a year.
 const MAX_FILES: u32 = 1000;
 
-/// Whose the directory of a rotated file is.
+/// Whether other programs use the directory of a rotated file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Place {
-    /// woodward's own.
+    /// Only woodward uses the directory.
     Own,
-    /// Anybody's: what is ours has to be proved.
+    /// Others may use the directory, so woodward must prove which files are its own.
     Shared,
 }
 
-/// A file as it was written down.
+/// A rotated file as it is listed in the manifest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Known {
     from: u32,
@@ -89,27 +91,29 @@ fn nanos(time: io::Result<SystemTime>) -> u128 {
     time.ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok()).map_or(0, |since| since.as_nanos())
 }
 
-/// The old files of a directory that is woodward's own, oldest first, then the file itself, which need not exist. There may
-/// be a gap in their numbers: the power may have failed between two renames.
+/// Returns the rotated files in a directory of woodward's own, oldest first, and then the current file, which
+/// need not exist. The numbers may have a gap if the power failed between two renames.
 pub(super) fn files(path: &Path) -> Vec<PathBuf> {
     let numbers = numbered(path);
     numbers.into_keys().rev().map(|n| older(path, n)).chain([path.to_owned()]).collect()
 }
 
-/// `path` becomes number 1, the others make room as far as they have to, and the oldest beyond `keep` go.
+/// Renames `path` to number 1, shifts the other rotated files as far as necessary, and deletes the oldest
+/// beyond `keep`.
 pub(super) fn rotate(path: &Path, keep: u32, place: Place) -> io::Result<()> {
     let there = numbered(path);
     let mut ours: Vec<u32> = match place {
         Place::Own => there.keys().copied().collect(),
         Place::Shared => ours(path, &there),
     };
-    // First of all: on a full disk this is what makes room. What cannot be removed is tried again next time.
+    // Delete first, because that frees space on a full disk. Files that cannot be deleted are retried next
+    // time.
     let mut stay = ours.split_off(ours.len().min(keep.saturating_sub(1) as usize));
     stay.retain(|n| std::fs::remove_file(older(path, *n)).is_err());
     if keep == 0 {
         return std::fs::remove_file(path);
     }
-    // Whoever stands where the one before him has to go moves on to the next free number.
+    // A file whose number is needed for a newer one moves on to the next available number.
     let free = |n: u32| ours.contains(&n) || std::fs::symlink_metadata(older(path, n)).is_err();
     let next = |n: u32| (n + 1..).find(|n| free(*n)).unwrap_or(u32::MAX);
     let mut moves = vec![(0, next(0))];
@@ -131,7 +135,8 @@ pub(super) fn rotate(path: &Path, keep: u32, place: Place) -> io::Result<()> {
     Ok(())
 }
 
-/// Files beside `path` with a number as woodward writes it: neither directories nor `x.log.007`.
+/// Returns the regular files next to `path` that are numbered as woodward does it, which excludes
+/// `x.log.007`.
 fn numbered(path: &Path) -> BTreeMap<u32, Metadata> {
     let (Some(directory), Some(name)) = (path.parent(), path.file_name()) else { return BTreeMap::new() };
     let directory = if directory.as_os_str().is_empty() { Path::new(".") } else { directory };
@@ -147,7 +152,7 @@ fn numbered(path: &Path) -> BTreeMap<u32, Metadata> {
     entries.map(|all| all.flatten().filter_map(number).collect()).unwrap_or_default()
 }
 
-/// Those that are proved to be woodward's, the newest first.
+/// Returns the numbers of the files that are provably woodward's, newest first.
 fn ours(path: &Path, there: &BTreeMap<u32, Metadata>) -> Vec<u32> {
     let Ok(list) = std::fs::read_to_string(list(path)) else { return unlisted(path, there) };
     let known: Vec<Known> = list.lines().filter_map(Known::read).collect();
@@ -155,27 +160,29 @@ fn ours(path: &Path, there: &BTreeMap<u32, Metadata>) -> Vec<u32> {
     there.iter().filter(is_known).map(|(n, _)| *n).collect()
 }
 
-/// The first file of a log is being made: what lies beside it already is somebody else's.
+/// Creates an empty manifest when a log is first created, so that existing numbered files count as someone
+/// else's.
 pub(super) fn begin(path: &Path) {
     if !list(path).exists() {
-        // Where nothing can be written nothing will be rotated.
+        // If the directory is not writable, nothing can be rotated either.
         let _ = write_down(path, &[]);
     }
 }
 
-/// The files of a woodward that kept no list. It made them with these rights and no others, one after the other: the last
-/// write to each was before the birth of the next. A copy that somebody has made is younger than that.
+/// Recognizes the rotated files of a release that kept no manifest. It always created them with the default
+/// permissions, and last wrote to each before it created the next. A copy made by an operator is newer than
+/// that.
 fn unlisted(path: &Path, there: &BTreeMap<u32, Metadata>) -> Vec<u32> {
     let Ok(current) = std::fs::metadata(path) else { return Vec::new() };
     let own = nix::unistd::geteuid().as_raw();
-    // In a directory with this bit files have the group of the directory.
+    // In a setgid directory, files get the directory's group.
     let directory = path.parent().and_then(|above| std::fs::metadata(above).ok());
     let group = directory.filter(|above| above.mode() & 0o2000 != 0).map(|above| above.gid());
     let group = group.unwrap_or(nix::unistd::getegid().as_raw());
     let mut found = Vec::new();
     let mut younger = &current;
     for (at, (n, file)) in there.iter().enumerate() {
-        // A number may be missing where the power failed between two renames.
+        // One number may be missing if the power failed between two renames.
         let in_row = *n as usize <= at + 2;
         let rights = (file.uid(), file.gid(), file.nlink()) == (own, group, 1)
             && file.mode() & 0o7777 & !access::MODE == 0;
@@ -201,7 +208,7 @@ fn write_down(path: &Path, moves: &[(u32, u32)]) -> io::Result<()> {
             text.push_str(&Known::new(*from, *to, &file).write());
         }
     }
-    // Whole or not at all: what is not in it is nobody's to remove.
+    // Replace the manifest atomically, because a file that is missing from it is never deleted.
     let (list, new) = (list(path), beside(path, ".rotated.new"));
     std::fs::write(&new, text).and_then(|()| std::fs::rename(&new, list))
 }
@@ -227,7 +234,8 @@ fn older(path: &Path, n: u32) -> PathBuf {
 mod tests {
     use super::*;
 
-    /// A directory with these files, `x.log` among them, rotated as often.
+    /// Creates `files` in a directory and rotates `x.log` there `times` times. Returns the directory and its
+    /// visible files.
     fn rotated(files: &[&str], keep: u32, times: u32) -> (tempfile::TempDir, Vec<String>) {
         let dir = tempfile::tempdir().expect("a directory");
         for name in files {
@@ -256,7 +264,7 @@ mod tests {
         let others =
             ["x.log.007", "x.log.1", "x.log.20260101", "x.log.2025", "x.log.3", "x.log.4.gz", "x.logs.1"];
         let (dir, names) = rotated(&others, 2, 5);
-        // Numbers that are taken are left out.
+        // Numbers that are already in use are skipped.
         let ours = [("x.log.2", "4"), ("x.log.4", "3")];
         let mut all: Vec<&str> = others.iter().copied().chain(ours.map(|(name, _)| name)).collect();
         all.sort_unstable();
@@ -312,7 +320,7 @@ mod tests {
         assert_eq!((text(&dir, "x.log.1"), text(&dir, "x.log.2")), ("0".to_owned(), "1".to_owned()));
         assert!(!older(&path, 3).exists() && older(&path, 2026).exists());
 
-        // With other rights, or younger than the log: a person's.
+        // A file with other permissions, or one that is newer than the log, belongs to an operator.
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("x.log");
         write(&older(&path, 1), "mine", 0o644);

@@ -1,28 +1,31 @@
-//! The facts of one child in one piece of memory, one after the other: most children have three, and there are thousands of them.
+//! Stores the events of one child back to back in a single buffer. This saves memory, because there may be
+//! thousands of children, and most have only three events.
 //!
 //! ```text
 //! length  seq  incident  at  generation  kind  text  fields
 //! ```
 //!
-//! Numbers take seven bits a byte, the lowest first; the last byte of each has its eighth bit clear. The kind is its place in
-//! [`KINDS`], counted from 1; after a 0 comes the length of its name, and that. The text has its length before it, one more than it
-//! is: 0 says that it is the kind. The fields are JSON, or nothing.
+//! * Numbers are LEB128 varints: seven bits per byte, lowest first, with the top bit clear in the last byte.
+//! * `kind` is the index in [`KINDS`] plus one. A 0 is followed by the length and the name of an unknown
+//!   kind.
+//! * `text` is preceded by its length plus one. A 0 means that the text equals the kind.
+//! * `fields` is JSON, or empty.
 
 use super::fact::FactLine;
 use super::kinds::KINDS;
 
-/// Facts, oldest first.
+/// The encoded events of one child, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Packed {
     bytes: Vec<u8>,
-    /// Where the oldest begins: what is before it has gone.
+    /// The offset of the oldest event. The bytes before it belong to removed events.
     from: usize,
     count: u32,
-    /// The greatest number there was.
+    /// The highest sequence number that was ever added.
     last: u64,
 }
 
-/// One of them, not yet read.
+/// An encoded event of which only the header has been decoded.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Entry<'p> {
     pub(super) path: &'p str,
@@ -32,7 +35,7 @@ pub(super) struct Entry<'p> {
 }
 
 impl Packed {
-    /// Keeps a fact.
+    /// Appends an event.
     pub(super) fn push(&mut self, fact: &FactLine) {
         let mut entry = Vec::with_capacity(128);
         let kind = KINDS.iter().position(|kind| kind.name == fact.kind).map_or(0, |at| at as u64 + 1);
@@ -50,7 +53,7 @@ impl Packed {
             entry.extend_from_slice(fact.text.as_bytes());
         }
         if !fact.fields.is_empty() {
-            // Text, numbers and truth values, into memory: nothing can fail.
+            // Serializing strings, numbers and booleans into memory cannot fail.
             let _ = serde_json::to_writer(&mut entry, &fact.fields);
         }
         if self.count < FEW {
@@ -62,7 +65,7 @@ impl Packed {
         self.last = self.last.max(fact.seq);
     }
 
-    /// The oldest goes.
+    /// Removes the oldest event.
     pub(super) fn pop_front(&mut self) {
         let mut rest = &self.bytes[self.from..];
         if take(&mut rest).is_none() {
@@ -70,30 +73,30 @@ impl Packed {
         }
         self.from = self.bytes.len() - rest.len();
         self.count -= 1;
-        // Now and then, so that it costs no more than what has gone.
+        // Compact only when half of the buffer is unused, so that the copying is amortized.
         if self.from > self.bytes.len() / 2 {
             self.bytes.drain(..self.from);
             self.from = 0;
         }
     }
 
-    /// How many there are.
+    /// Returns the number of events.
     pub(super) fn len(&self) -> usize {
         self.count as usize
     }
 
-    /// The bytes they take.
+    /// Returns the size of the events in bytes.
     pub(super) fn size(&self) -> usize {
         self.bytes.len() - self.from
     }
 
-    /// Whether a fact of this number is there.
+    /// Returns whether an event with this sequence number is stored.
     pub(super) fn has(&self, seq: u64) -> bool {
-        // Most are asked for in their order.
+        // Most lookups come in ascending order, so the comparison usually avoids the scan.
         seq <= self.last && self.iter("").any(|entry| entry.seq == seq)
     }
 
-    /// All of them. `path`: whose they are.
+    /// Iterates over the events. `path` is the child that they belong to.
     pub(super) fn iter<'p>(&'p self, path: &'p str) -> impl Iterator<Item = Entry<'p>> {
         let mut rest = &self.bytes[self.from..];
         std::iter::from_fn(move || {
@@ -104,7 +107,7 @@ impl Packed {
 }
 
 impl Entry<'_> {
-    /// The fact as it was.
+    /// Decodes the whole event.
     pub(super) fn read(self) -> Option<FactLine> {
         let mut rest = self.rest;
         let (at, generation) = (number(&mut rest)?, number(&mut rest)?);
@@ -126,10 +129,11 @@ impl Entry<'_> {
     }
 }
 
-/// Most children start once and run: of so few facts each has room for no more than there are.
+/// Up to this many events, the buffer has no spare capacity, because most children start once and then keep
+/// running.
 const FEW: u32 = 4;
 
-/// The bytes that this number takes.
+/// Returns the number of bytes in the varint encoding of `number`.
 fn width(number: usize) -> usize {
     number.checked_ilog2().unwrap_or(0) as usize / 7 + 1
 }
@@ -155,7 +159,7 @@ fn number(bytes: &mut &[u8]) -> Option<u64> {
     None
 }
 
-/// What has its length before it.
+/// Reads a byte string that is preceded by its length.
 fn take<'b>(bytes: &mut &'b [u8]) -> Option<&'b [u8]> {
     let length = usize::try_from(number(bytes)?).ok()?;
     let (found, rest) = bytes.split_at_checked(length)?;

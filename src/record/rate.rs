@@ -1,25 +1,26 @@
-//! `log_rate_limit`: a bucket of lines that fills evenly.
+//! The token bucket that enforces `log_rate_limit`.
 
 use woodward_engine::Time;
 
 use crate::plan::RateLimit;
 
-/// Full at first, so that a burst of `lines` passes at once.
+/// A token bucket with one token per line. It starts full, so that an initial burst of `lines` passes at
+/// once.
 #[derive(Debug)]
 pub(super) struct Bucket {
     limit: RateLimit,
-    /// Lines it holds.
+    /// The number of tokens available.
     held: f64,
     filled: Time,
 }
 
 impl Bucket {
-    /// A full one.
+    /// Creates a full bucket.
     pub(super) fn new(limit: RateLimit, now: Time) -> Bucket {
         Bucket { limit, held: f64::from(limit.lines), filled: now }
     }
 
-    /// Takes up to `wanted` lines; how many it gave.
+    /// Takes up to `wanted` tokens and returns how many were available.
     pub(super) fn take(&mut self, wanted: usize, now: Time) -> usize {
         let full = f64::from(self.limit.lines);
         let passed = now.since(self.filled).as_secs_f64() / self.limit.per.as_secs_f64().max(0.001);

@@ -1,10 +1,12 @@
-//! The last facts in the run state, for the daemon that follows this one.
+//! Keeps the most recent events in the run state, for the next daemon.
 //!
-//! The history is on a disk, which may be slow, full, or not there, so it is written behind and never waited for: a
-//! daemon that is killed loses what it had not written yet, and the next one must not wait for a disk before it has its
-//! services. So the facts of each turn of the kernel are also appended to `facts` in the run state, by one `write(2)` to
-//! a file system in memory. It is bounded by the settings as the memory is, and dies with the boot: the file `facts.boot` says of which
-//! boot it is, for run states that somebody keeps on a disk.
+//! The history is written asynchronously, because its disk may be slow, full or missing. A daemon that is
+//! killed loses what it has not written yet, and the next daemon must not wait for a disk before it takes
+//! over its services. The events of each dispatcher turn are therefore also appended to the file `facts` in
+//! the run state, with one `write(2)` to an in-memory file system.
+//!
+//! The file has the same size limit as the events in memory, and is valid for one boot. `facts.boot`
+//! identifies that boot, in case the run state is kept on a disk.
 
 use std::path::{Path, PathBuf};
 
@@ -14,15 +16,15 @@ use super::ledger::Ledger;
 use super::rotate::Rotating;
 use crate::os::clock;
 
-/// The file that is appended to.
+/// The file of recent events in the run state.
 #[derive(Debug)]
 pub(super) struct Recent {
     file: Rotating,
-    /// The last append failed, and that has been said.
+    /// Whether the last append failed. The failure has then been logged.
     failing: bool,
 }
 
-/// A fact of an earlier daemon: enough to find it in a history, and its text.
+/// An event of an earlier daemon: its JSON, and the fields that identify it in the history.
 #[derive(Clone, Debug)]
 pub(super) struct Earlier {
     pub(super) seq: u64,
@@ -31,11 +33,12 @@ pub(super) struct Earlier {
 }
 
 impl Recent {
-    /// Opens it. The facts of earlier daemons of this boot, oldest first, are taken into the ledger.
+    /// Opens the file. The events of earlier daemons of this boot are added to the in-memory store, and also
+    /// returned, oldest first.
     pub(super) fn open(run: &Path, bytes: u64, ledger: &mut Ledger) -> (Recent, Vec<Earlier>) {
         let boot = (run.join("facts.boot"), clock::boot().unwrap_or_default());
         if std::fs::read_to_string(&boot.0).ok().as_deref() != Some(&boot.1) {
-            // What cannot be removed or written here cannot be appended to either.
+            // Errors are ignored here, because the first append will then fail too and report it.
             let old = history::files(&file(run)).into_iter().chain([told_file(run)]);
             old.for_each(|file| drop(std::fs::remove_file(file)));
             let _ = std::fs::create_dir_all(run).and_then(|()| std::fs::write(&boot.0, &boot.1));
@@ -45,12 +48,13 @@ impl Recent {
             ledger.take_over(&line);
             facts.push(Earlier { seq: line.seq, at: line.at, json: json.into() });
         };
-        // What cannot be read is not known.
+        // Events that cannot be read are skipped.
         let _ = history::each(&file(run), each);
         (Recent { file: Rotating::new(file(run), Some(bytes / 2), 1), failing: false }, facts)
     }
 
-    /// Appends facts as the history has them. What cannot be written is in memory, and on its way to the history.
+    /// Appends events in the history's encoding. If that fails, they are still in memory and on their way to
+    /// the history.
     pub(super) fn append(&mut self, lines: &[u8]) {
         let failed = self.file.append(lines).err().map(|unwritten| unwritten.error);
         if let (Some(error), false) = (&failed, self.failing) {
@@ -61,24 +65,24 @@ impl Recent {
     }
 }
 
-/// The facts in a run state, oldest first; without a daemon too.
+/// Returns the events in a run state, oldest first. No daemon is needed.
 pub fn read(run: &Path) -> Vec<FactLine> {
     let mut facts = Vec::new();
     let _ = history::each(&file(run), |line, _| facts.push(line));
     facts
 }
 
-/// Up to which fact people have been told what concerns them; `None`: nobody has been told anything.
+/// Returns the sequence number up to which alerts have been sent, or `None` if none is stored.
 #[cfg(feature = "full")]
 pub(super) fn told(run: &Path) -> Option<u64> {
     std::fs::read_to_string(told_file(run)).ok()?.parse().ok()
 }
 
-/// What cannot be written is told again by the next daemon.
+/// Stores the sequence number up to which alerts have been sent. If that fails, the next daemon repeats them.
 #[cfg(feature = "full")]
 pub(super) fn set_told(run: &Path, seq: u64) {
     let (file, new) = (told_file(run), run.join("facts.told.new"));
-    // Whole or not at all: a daemon that dies in between has told what it had told before.
+    // Replace the file atomically, so that the previous value survives if the daemon dies here.
     let _ = std::fs::write(&new, seq.to_string()).and_then(|()| std::fs::rename(&new, file));
 }
 

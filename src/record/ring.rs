@@ -1,4 +1,4 @@
-//! The last lines of one child, in a bounded number of bytes. Empty and without memory until there is a line.
+//! A ring buffer with the last output lines of one child. It allocates no memory until the first line.
 
 use std::collections::VecDeque;
 
@@ -6,17 +6,19 @@ use woodward_engine::Time;
 
 use super::Line;
 
-/// One line for so many of the bytes that may be kept: many short lines are bounded too.
+/// The ring holds at most one line per this many bytes of capacity, which limits the overhead of many short
+/// lines.
 const PER_LINE: usize = 64;
 
-/// Lines, oldest first. Pushing drops the oldest beyond the bounds: they are in the sink, so nothing is lost by it.
+/// The last lines of a child, oldest first. When the ring is full, the oldest lines are dropped. They are not
+/// lost, because the sinks have them.
 #[derive(Debug)]
 pub(super) struct Ring {
-    /// Bytes of text kept.
+    /// The maximum number of bytes of text.
     bound: usize,
-    /// Of what is pushed now.
+    /// The read time for the lines that are pushed next.
     read: Read,
-    /// `None`: there has been no line yet.
+    /// The stored lines, or `None` before the first line.
     kept: Option<Box<Kept>>,
 }
 
@@ -28,7 +30,8 @@ struct Kept {
     open: Option<(Meta, Vec<u8>)>,
 }
 
-/// When a line was read, by the clock that nobody sets, in steps of 64 ms so that it takes no room; 0: by an earlier daemon.
+/// When a line was read, on the monotonic clock. It counts steps of 64 ms so that it fits into 32 bits. 0
+/// means that an earlier daemon read the line.
 pub(super) type Read = u32;
 
 #[derive(Clone, Copy, Debug)]
@@ -41,12 +44,12 @@ struct Meta {
 }
 
 impl Ring {
-    /// Empty, for so many bytes of text.
+    /// Creates an empty ring for `bound` bytes of text.
     pub(super) fn new(bound: usize) -> Ring {
         Ring { bound, read: 0, kept: None }
     }
 
-    /// What is pushed from now on was read at this moment of the machine's own clock.
+    /// Sets the monotonic read time for the lines that are pushed from now on.
     pub(super) fn read_at(&mut self, now: Time) {
         self.read = Read::try_from(now.0 >> 6).unwrap_or(Read::MAX).max(1);
     }
@@ -64,24 +67,24 @@ impl Ring {
         kept.lines.push_back(Meta { seq, at, generation, len, read: self.read });
     }
 
-    /// How many of the last lines of a batch are worth pushing: the others would fall out at once.
+    /// Returns the last lines of a batch that fit into the ring. Earlier lines would be dropped immediately.
     pub(super) fn worth<'b>(&self, batch: &'b [u8]) -> &'b [u8] {
         let mut from = batch.len().saturating_sub(self.bound);
         if from > 0 {
-            // Of one line that is longer than all the room its end is kept.
+            // If a single line is larger than the ring, keep its end.
             let first =
                 memchr::memchr(b'\n', &batch[from..]).filter(|newline| from + newline + 1 < batch.len());
             from += first.map_or(0, |newline| newline + 1);
         }
         let mut newlines = memchr::memrchr_iter(b'\n', &batch[from..]);
-        // The newline before the last lines there is room for.
+        // Find the newline before the last lines that fit.
         match newlines.nth(self.bound / PER_LINE) {
             Some(before) => &batch[from + before + 1..],
             None => &batch[from..],
         }
     }
 
-    /// What stands in the unfinished line; empty: there is none.
+    /// Sets the unfinished line. Empty text means that there is none.
     pub(super) fn set_open(&mut self, seq: u64, at: u64, generation: u64, text: &[u8]) {
         let meta = Meta { seq, at, generation, len: 0, read: self.read };
         let open = (!text.is_empty()).then(|| (meta, text.to_vec()));
@@ -90,7 +93,7 @@ impl Ring {
         }
     }
 
-    /// The last `n` lines that were read at that moment or later, oldest first; the unfinished one counts.
+    /// Returns the last `n` lines read at or after `since`, oldest first. The unfinished line is included.
     pub(super) fn last(&self, n: usize, since: Read, path: &str) -> Vec<(Read, Line)> {
         let line = |meta: &Meta, text: &[u8]| {
             let line = Line {
@@ -118,7 +121,7 @@ impl Ring {
         found
     }
 
-    /// Whether a line of this generation contains `text`.
+    /// Returns whether a line of this generation contains `text`.
     pub(super) fn contains(&self, generation: u64, text: &str) -> bool {
         let lines = self.last(usize::MAX, 0, "");
         lines.iter().any(|(_, line)| line.generation == generation && line.text.contains(text))
@@ -132,7 +135,7 @@ mod tests {
     const BYTES: usize = 64 << 10;
     const LINES: usize = BYTES / PER_LINE;
 
-    /// Bytes and lines.
+    /// Returns the number of bytes and the number of lines.
     fn size(ring: &Ring) -> (usize, usize) {
         ring.kept.as_ref().map_or((0, 0), |kept| (kept.bytes.len(), kept.lines.len()))
     }

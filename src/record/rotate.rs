@@ -1,7 +1,7 @@
-//! A file that is appended to and rotated by size: `x.log`, older ones `x.log.1`, `x.log.2`, ...
+//! An append-only file that is rotated by size: `x.log` becomes `x.log.1`, then `x.log.2`, and so on.
 //!
-//! The log of a service lies where others have a say too: logrotate moves or empties it, people delete it. So before each
-//! append its name is looked at, and a file that is no longer there is opened anew.
+//! Others may also touch a service's log file: logrotate moves or truncates it, and operators delete it. The
+//! path is therefore checked before appending, and the file is reopened if it is no longer there.
 
 use std::fs::{File, Metadata, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -17,24 +17,24 @@ use super::older::{self, Place};
 use super::spans::Spans;
 use crate::os::clock;
 
-/// The file, opened at its first use and again after an error. Only between lines is it rotated.
+/// A file that is opened on first use and reopened after an error. It is rotated only between lines.
 #[derive(Debug)]
 pub(super) struct Rotating {
     path: PathBuf,
-    /// Bytes after which it is rotated; `None`: never.
+    /// The size in bytes at which the file is rotated, or `None` if it never is.
     max_size: Option<u64>,
-    /// Old files kept.
+    /// The number of rotated files to keep.
     keep: u32,
-    /// Who may read it; `None`: it is woodward's own, in a directory of woodward's own.
+    /// The permissions of a service's log. `None` marks an internal file in a directory of woodward's own.
     access: Option<Arc<Access>>,
     file: Option<Open>,
-    /// It could not be rotated and grows: at this size it is tried again.
+    /// After a failed rotation, the size at which rotation is tried again.
     again_at: u64,
-    /// What the one before it was, whose rights the next one gets.
+    /// The metadata of the last rotated file, whose permissions the next file inherits.
     before: Option<Metadata>,
-    /// The file system it was on.
+    /// The device ID of the file system that the file was last opened on.
     disk: Option<u64>,
-    /// Since when nothing has its name; until it is opened anew.
+    /// When the path was first found missing. It is reset when the file is reopened.
     gone_since: Option<Time>,
     /// The index in which writes are recorded, and the time of the lines that are written next.
     pub(super) index: Option<(Arc<Mutex<Spans>>, u64)>,
@@ -43,47 +43,48 @@ pub(super) struct Rotating {
 #[derive(Debug)]
 struct Open {
     file: File,
-    /// Where it lies, behind symbolic links.
+    /// The path with symbolic links resolved.
     place: PathBuf,
-    /// Device and inode.
+    /// The device and inode numbers.
     id: (u64, u64),
-    /// Neither a device nor a FIFO.
+    /// Whether it is a regular file, as opposed to a device or FIFO.
     regular: bool,
     size: u64,
-    /// When it was last found under its name.
+    /// When the path was last confirmed to refer to this file.
     seen: Option<Time>,
-    /// The last line lacks its newline: it goes on, a write failed in the middle, or somebody died there.
+    /// Whether the last line lacks its newline, because it continues, a write failed halfway, or the writer
+    /// died.
     torn: bool,
 }
 
-/// Not all was written.
+/// The error of a write that did not complete.
 #[derive(Debug)]
 pub(super) struct Unwritten {
-    /// So many bytes were.
+    /// The number of bytes that were written.
     pub(super) written: usize,
-    /// Why not more.
+    /// The reason why the rest was not written.
     pub(super) error: io::Error,
 }
 
-/// The beginning of a line at the end of a file.
+/// The unfinished line at the end of a file.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Unfinished {
     pub(super) len: u64,
-    /// As much of it as is compared.
+    /// Its first bytes, for comparison with the output that is read again.
     pub(super) start: Vec<u8>,
 }
 
-/// Whoever moves a log makes the new one a moment later: logrotate stumbles over one that is there already. So long the lines
-/// go after the file that was moved.
+/// How long lines still go to a log file that has been moved. logrotate creates the new file a moment after
+/// moving the old one, and fails if it already exists.
 const GRACE: Duration = Duration::from_millis(if cfg!(test) { 60_000 } else { 100 });
-/// A name that was looked at is not looked at again for so long: a loud service has thousands of pieces written a second. What it
-/// says meanwhile after somebody has deleted its file is gone with that.
+/// The minimum time between two checks of the path, because a busy service causes thousands of writes a
+/// second. If the file is deleted, the output in this interval is lost with it.
 const LOOK_AGAIN: Duration = Duration::from_millis(if cfg!(test) { 0 } else { 5 });
-/// Bytes looked at once for the beginning of an unfinished line.
+/// The number of bytes that are read at once when searching for the start of an unfinished line.
 const BUFFER_SIZE: u64 = 64 << 10;
 
 impl Rotating {
-    /// A file of woodward's own.
+    /// Creates an internal file, in a directory of woodward's own.
     pub(super) fn new(path: PathBuf, max_size: Option<u64>, keep: u32) -> Rotating {
         let (access, file, before, disk) = (None, None, None, None);
         Rotating {
@@ -100,19 +101,19 @@ impl Rotating {
         }
     }
 
-    /// The log of services, which may lie anywhere.
+    /// Creates a log file for services, which may be in any directory.
     pub(super) fn log(path: PathBuf) -> Rotating {
         Rotating { access: Some(Arc::default()), ..Rotating::new(path, None, 0) }
     }
 
-    /// What holds from now on.
+    /// Sets the size limit, the number of rotated files and the permissions.
     pub(super) fn set(&mut self, max_size: Option<u64>, keep: u32, access: Arc<Access>) {
-        // Another tree was applied: what it says of the file holds at once.
+        // Permissions that an apply has changed take effect immediately.
         let changed = access.is_given() && self.access.as_ref().is_none_or(|old| **old != *access);
         if let Some(open) = self.file.as_ref().filter(|_| changed)
             && let Err(error) = access.settle(&self.path, &open.file)
         {
-            tracing::warn!(file = %self.path.display(), %error, "the log file keeps its owner and mode");
+            tracing::warn!(file = %self.path.display(), %error, "cannot change the owner and mode of the log file");
         }
         (self.max_size, self.keep, self.access) = (max_size, keep, Some(access));
     }
@@ -126,14 +127,15 @@ impl Rotating {
         self.append_to(lines, false)
     }
 
-    /// Appends lines, of which the last may lack its end and the first, if it `goes_on`, its beginning: that is what the file
-    /// ends with.
+    /// Appends lines, of which the last may be unfinished. If `goes_on` is set, the first continues the
+    /// unfinished line at the end of the file.
     pub(super) fn append_to(&mut self, lines: &[u8], goes_on: bool) -> Result<(), Unwritten> {
         let mut written = 0;
         while written < lines.len() {
             let goes_on = goes_on && written == 0;
             let done = self.append_some(&lines[written..], goes_on).map_err(|(more, error)| {
-                // Opened anew next time: the disk may have come back, the directory been made.
+                // If nothing was written, reopen next time: the disk may be back, or the directory may exist
+                // by then.
                 self.file = self.file.take().filter(|_| more > 0);
                 Unwritten { written: written + more, error }
             })?;
@@ -142,12 +144,12 @@ impl Rotating {
         Ok(())
     }
 
-    /// Brings what was appended to the disk.
+    /// Flushes the appended data to the disk.
     pub(super) fn sync(&mut self) -> io::Result<()> {
         self.file.as_ref().map_or(Ok(()), |open| open.file.sync_data())
     }
 
-    /// Opens it anew if it has been moved or deleted, and makes it if it is missing.
+    /// Reopens the file if it has been moved or deleted, and creates it if it is missing.
     pub(super) fn look(&mut self) -> io::Result<()> {
         if let Some(open) = &mut self.file {
             open.seen = None;
@@ -158,7 +160,7 @@ impl Rotating {
         self.opened(false).map(drop)
     }
 
-    /// What the file ends with, if that is no whole line.
+    /// Returns the unfinished line at the end of the file, if there is one.
     pub(super) fn unfinished(&mut self) -> Option<Unfinished> {
         let open = self.opened(false).ok()?;
         if !open.torn {
@@ -184,7 +186,8 @@ impl Rotating {
         Some(Unfinished { len, start })
     }
 
-    /// Appends the lines that fit into this file, at least one if it is empty.
+    /// Appends as many lines as fit into the current file, and at least one if it is empty. If none fits,
+    /// rotates the file instead.
     fn append_some(&mut self, lines: &[u8], goes_on: bool) -> Result<usize, (usize, io::Error)> {
         let (max_size, again_at) = (self.max_size, self.again_at);
         let index = self.index.clone();
@@ -219,13 +222,14 @@ impl Rotating {
         Ok(fit)
     }
 
-    /// The file as it is now to be written to.
+    /// Returns the file to write to, after reopening it if necessary.
     fn opened(&mut self, goes_on: bool) -> io::Result<&mut Open> {
         let now = clock::now();
         let there = match &mut self.file {
-            // Nobody else writes to it or moves it; but somebody may have deleted it to make room.
+            // No other program writes to or moves an internal file, but an operator may have deleted it to
+            // free space.
             Some(open) if self.access.is_none() => open.has_a_name(),
-            // A line stays whole, in the file where it has begun.
+            // Finish a line in the file in which it began.
             Some(open) if goes_on && open.torn => true,
             Some(open) if open.seen.is_some_and(|seen| now < seen + LOOK_AGAIN) => true,
             Some(open) => {
@@ -241,7 +245,7 @@ impl Rotating {
             self.gone_since = None;
             match self.open() {
                 Ok(open) => self.file = Some(open),
-                // Moved, and there can be no new one: it is written to where it is.
+                // The file was moved and no new one can be created, so keep writing to the moved file.
                 Err(_) if self.file.as_ref().is_some_and(Open::has_a_name) => {}
                 Err(error) => {
                     self.file = None;
@@ -264,7 +268,7 @@ impl Rotating {
                 if self.disk.is_none()
                     && let Err(error) = access.settle(&self.path, &file)
                 {
-                    tracing::warn!(file = %self.path.display(), %error, "the log file keeps its owner and mode");
+                    tracing::warn!(file = %self.path.display(), %error, "cannot change the owner and mode of the log file");
                 }
                 let place = std::fs::canonicalize(&self.path).unwrap_or_else(|_| self.path.clone());
                 Open::new(file, place)?
@@ -282,7 +286,7 @@ impl Rotating {
         let there = directory.ancestors().find_map(|above| std::fs::metadata(above).ok());
         if !directory.is_dir() && self.disk.is_some_and(|disk| there.is_some_and(|there| there.dev() != disk))
         {
-            // Made now it would lie below the place where the file system belongs.
+            // Creating the directory now would put the log underneath the mount point.
             return Err(io::Error::new(io::ErrorKind::NotFound, "its file system is not mounted"));
         }
         access.make_directory(directory)?;
@@ -298,7 +302,7 @@ impl Rotating {
                 }
                 Open::new(file, place)
             }
-            // logrotate was faster.
+            // logrotate created the file first.
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 Open::new(appending().open(&self.path)?, place)
             }
@@ -306,7 +310,7 @@ impl Rotating {
         }
     }
 
-    /// The file becomes the first of the older ones. Where that cannot be it grows: no line is lost by it.
+    /// Rotates the file. If that fails, the file keeps growing, so that no line is lost.
     fn rotate(&mut self) {
         let Some(open) = self.file.take() else { return };
         self.before = open.file.metadata().ok();
@@ -328,7 +332,8 @@ impl Open {
         Ok(Open { file, place, id: (metadata.dev(), metadata.ino()), regular, size, seen: None, torn })
     }
 
-    /// Whether it still has this name. Somebody may have emptied it (`copytruncate`) or written to it.
+    /// Returns whether `path` still refers to this file. Also updates the size, because another program may
+    /// have truncated the file (`copytruncate`) or written to it.
     fn is_at(&mut self, path: &Path) -> bool {
         let Ok(now) = std::fs::metadata(path) else { return false };
         if self.regular {
@@ -342,7 +347,8 @@ impl Open {
         self.file.metadata().is_ok_and(|file| file.nlink() > 0)
     }
 
-    /// Of `written` a line is left that cannot be finished, as on a full disk: it goes, and is said to be missing whole.
+    /// Handles a failed write, as on a full disk. The incomplete last line of `written` is removed from the
+    /// file, so that it can be reported as lost entirely. Returns the number of bytes in complete lines.
     fn give_up(&mut self, written: &[u8], error: io::Error) -> (usize, io::Error) {
         let whole = memchr::memrchr(b'\n', written).map_or(0, |newline| newline + 1);
         let part = (written.len() - whole) as u64;
@@ -357,15 +363,15 @@ impl Open {
 
 fn appending() -> OpenOptions {
     let mut options = OpenOptions::new();
-    // A FIFO without a reader must fail, not hang.
+    // Opening a FIFO without a reader must fail instead of blocking.
     options.append(true).custom_flags(nix::fcntl::OFlag::O_NONBLOCK.bits());
     options
 }
 
-/// Where a file would be made: symbolic links may lead to where there is none yet.
+/// Follows symbolic links to the path at which the file would be created. The target need not exist.
 fn behind_links(path: &Path) -> PathBuf {
     let mut place = path.to_owned();
-    // As many as the kernel follows.
+    // Linux also follows at most 40 links.
     for _ in 0..40 {
         let Ok(target) = std::fs::read_link(&place) else { break };
         place = place.parent().unwrap_or(Path::new("")).join(target);
@@ -381,8 +387,8 @@ fn last_byte(path: &Path) -> io::Result<u8> {
     Ok(last[0])
 }
 
-/// How much of `lines` fits behind `size` bytes; `None`: nothing, and it is time to rotate. The rest of a line that `goes_on`
-/// belongs where its beginning is.
+/// Returns how many bytes of `lines` fit into a file of `size` bytes, or `None` if it must be rotated first.
+/// The rest of a continued line (`goes_on`) always stays with its beginning.
 fn fit(lines: &[u8], size: u64, max_size: Option<u64>, goes_on: bool) -> Option<usize> {
     let Some(max) = max_size else { return Some(lines.len()) };
     let room = usize::try_from(max.saturating_sub(size)).unwrap_or(usize::MAX);
@@ -486,7 +492,7 @@ mod tests {
         std::fs::write(&path, "").expect("made");
         file.append(b"three\n").expect("written");
         assert_eq!((text(&moved), text(&path)), ("one\ntwo\n".to_owned(), "three\n".to_owned()));
-        // Told to look it waits for nobody.
+        // An explicit reopen skips the grace period.
         std::fs::rename(&path, &moved).expect("moved");
         file.look().expect("opened");
         assert!(path.exists());

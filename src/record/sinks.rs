@@ -1,4 +1,4 @@
-//! Where lines and facts go besides memory.
+//! Routes output lines and events to their destinations: the journal, the console, log files and the history.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -24,32 +24,33 @@ use crate::settings;
 
 type ToDisk = Arc<Device<files::Job>>;
 
-/// The devices of this daemon.
+/// The sink threads of this daemon.
 #[derive(Debug)]
 pub(super) struct Sinks {
     journal: Option<Arc<Device<journal::Job>>>,
     console: Arc<Device<console::Job>>,
-    /// It may be written to without being asked for.
+    /// Whether woodward may write to the console when the tree file does not ask for it. It is false when
+    /// woodward is embedded.
     ours: bool,
-    /// Somebody looks at it: it gets the lines and facts that the journal gets.
+    /// Whether the console is a terminal. It then gets the same lines and events as the journal.
     terminal: bool,
-    /// The history's.
+    /// The thread that writes the history.
     history: Option<Device<files::Job>>,
-    /// Those of log files, by the places where their file systems are mounted.
+    /// The threads that write log files, by mount point.
     files: Mutex<BTreeMap<PathBuf, ToDisk>>,
-    /// Log files that somebody writes to.
+    /// The log files that are in use, by path.
     logs: Mutex<BTreeMap<PathBuf, (Weak<LogFile>, ToDisk)>>,
     bound: usize,
     logger: Weak<Logger>,
     back: Back,
-    /// Own records that the journal's queue did not take.
+    /// The number of events and diagnostics that the journal's queue refused.
     unsent: Arc<AtomicU64>,
-    /// Takes woodward's own diagnostics.
+    /// The subscriber for woodward's own diagnostics.
     own: Dispatch,
 }
 
 impl Sinks {
-    /// Starts the devices there are.
+    /// Starts the threads for the console and, if they are in use, the journal and the history.
     pub(super) fn start(places: &Places, logger: &Arc<Logger>, back: &Back) -> io::Result<Sinks> {
         let room = || room(Arc::downgrade(logger));
         let settings = &places.settings;
@@ -92,7 +93,7 @@ impl Sinks {
         })
     }
 
-    /// What the `output` of a worker means here.
+    /// Returns the sinks for a worker's `output` key, given the destinations that are available.
     pub(super) fn of(&self, worker: &WorkerPlan) -> Vec<Sink> {
         match &worker.output {
             Output::Null => Vec::new(),
@@ -112,10 +113,11 @@ impl Sinks {
         }
     }
 
-    /// The log file at this place, which others may write to already.
+    /// Returns the log file at this path and its thread. Other services may already write to it.
     fn log(&self, file: &Path) -> io::Result<(Arc<LogFile>, ToDisk)> {
         let mut logs = lock(&self.logs);
-        // Now and then: a look at all of them for each of thousands took as long as their starts.
+        // Prune only occasionally. With thousands of services, pruning every time takes as long as starting
+        // them.
         if logs.len().is_power_of_two() {
             logs.retain(|_, (log, _)| log.strong_count() > 0);
         }
@@ -130,7 +132,7 @@ impl Sinks {
         Ok((log, device))
     }
 
-    /// Each log file looks whether it is still where it belongs.
+    /// Asks every log file to reopen itself if it has been moved or deleted.
     pub(super) fn look_at_files(&self) {
         for (log, device) in lock(&self.logs).values() {
             if let Some(log) = log.upgrade() {
@@ -139,7 +141,8 @@ impl Sinks {
         }
     }
 
-    /// The thread that writes to the file system of this file, which may be one that hangs: it is not touched to find it.
+    /// Returns the thread for the file system that contains `file`, and starts it if necessary. The file
+    /// system is not accessed, because it may hang.
     fn device_of(&self, file: &Path) -> io::Result<ToDisk> {
         let mount = mounts::of(file);
         let mut devices = lock(&self.files);
@@ -152,7 +155,7 @@ impl Sinks {
         Ok(device)
     }
 
-    /// Whether all of these would take lines now.
+    /// Returns whether all of these sinks would accept lines now.
     pub(super) fn have_room(&self, sinks: &[Sink]) -> bool {
         sinks.iter().all(|sink| match sink {
             Sink::Journal => self.journal.as_ref().is_none_or(|journal| journal.has_room()),
@@ -161,10 +164,10 @@ impl Sinks {
         })
     }
 
-    /// Lines to all sinks of their child. How many were not taken.
+    /// Queues a batch for all sinks of its child. Returns the number of lines that were refused.
     pub(super) fn pass(&self, batch: Batch) -> u64 {
         let bytes = batch.bytes.len();
-        // A piece is a line that will not be whole.
+        // Losing a piece of a long line counts as one lost line.
         let lines = batch.lines.max(u64::from(bytes > 0));
         let batch = Arc::new(batch);
         let mut lost = 0;
@@ -184,15 +187,16 @@ impl Sinks {
         lost
     }
 
-    /// What earlier daemons have recorded in this boot, oldest first: the history may lack the last of it.
+    /// Adds to the history those events of earlier daemons of this boot that it lacks. They are given oldest
+    /// first.
     pub(super) fn earlier(&self, facts: Vec<Earlier>) {
         if let Some(history) = &self.history {
             history.send(files::Job::Earlier(facts), 0);
         }
     }
 
-    /// Facts to everybody; `lines` is how the history has them. What is not taken is in memory still, and the console is
-    /// no archive.
+    /// Queues events for the history, the journal and the console. `lines` is their encoding for the history.
+    /// Events that a queue refuses are still in memory. Losses on the console are not counted.
     pub(super) fn facts(&self, facts: Vec<FactLine>, lines: Vec<u8>) {
         let (count, bytes) = (facts.len() as u64, lines.len());
         if let Some(history) = &self.history {
@@ -209,19 +213,19 @@ impl Sinks {
         }
     }
 
-    /// Who takes woodward's own diagnostics.
+    /// Returns the subscriber for woodward's own diagnostics.
     pub(super) fn own(&self) -> Dispatch {
         self.own.clone()
     }
 
-    /// Nothing comes any more: the journal is done when journald is.
+    /// Makes the next flush wait until journald has processed all records. Call this after the last record.
     pub(super) fn last(&self) {
         if let Some(journal) = &self.journal {
             journal.send(journal::Job::Last, 0);
         }
     }
 
-    /// Resolves when all that was handed over is done.
+    /// Resolves when everything queued so far has been written.
     pub(super) async fn flushed(&self) {
         if let Some(journal) = &self.journal {
             let _ = journal.flushed().await;
@@ -239,7 +243,7 @@ impl Sinks {
         self.journal.is_some()
     }
 
-    /// Resolves when the lines that were handed over are in their log files.
+    /// Resolves when the lines queued so far are in their log files.
     pub(super) async fn files_flushed(&self) {
         let devices: Vec<_> = lock(&self.files).values().cloned().collect();
         for device in devices {
@@ -248,7 +252,7 @@ impl Sinks {
     }
 }
 
-/// What a device calls when there is room again.
+/// Returns the callback with which a sink thread tells the logger that it has space again.
 fn room(logger: Weak<Logger>) -> impl Fn() + Send + 'static {
     move || {
         if let Some(logger) = logger.upgrade() {

@@ -1,15 +1,15 @@
-//! Facts of a host whose clock was set while they were recorded.
+//! Corrects the timestamps of events for changes of the wall clock.
 //!
-//! The wall clock is for people, and may jump. A daemon notices, and records by how much; what was recorded before is told
-//! here as the clock would have told it had it been right then, so that what lies between two facts is what has gone by.
+//! The daemon notices when the clock jumps, and records by how much. Earlier events are shifted by that
+//! amount, so that the difference between two timestamps is the time that really elapsed.
 
 use super::fact::FactLine;
 use super::kinds::FactKind;
 
-/// The field that says by how many milliseconds; negative if the clock was set back.
+/// The event field with the size of the jump in milliseconds. It is negative if the clock was set back.
 const BY: &str = "by_ms";
 
-/// The fact that the clock was set.
+/// Returns the event that reports a clock jump of `by` milliseconds.
 pub fn clock_set(at: u64, by: i64) -> FactLine {
     let time = super::format::about(std::time::Duration::from_millis(by.unsigned_abs()));
     let way = if by < 0 { "back" } else { "forward" };
@@ -17,7 +17,8 @@ pub fn clock_set(at: u64, by: i64) -> FactLine {
     FactLine::note(at, 0, "", 0, "clock_set", text).with(BY, by)
 }
 
-/// The same facts by the clock of the last one of their boot: each boot begins with a time of its own, often a wrong one.
+/// Converts all timestamps to the clock as it was at the last event of the same boot. Boots are handled
+/// separately, because each begins with its own, often wrong, time.
 pub fn steady(mut facts: Vec<FactLine>) -> Vec<FactLine> {
     let mut boots = boots(&facts);
     let mut by = 0i64;
@@ -36,7 +37,7 @@ pub fn steady(mut facts: Vec<FactLine>) -> Vec<FactLine> {
     facts
 }
 
-/// The places of the first facts of each boot but the first.
+/// Returns the index of the first event of each boot, except for the first boot.
 fn boots(facts: &[FactLine]) -> Vec<usize> {
     let started = facts.iter().enumerate().filter(|(_, fact)| fact.is(FactKind::DaemonStarted));
     let known: Vec<(usize, &str)> = started.filter_map(|(n, fact)| Some((n, fact.word("boot")?))).collect();
@@ -70,7 +71,7 @@ mod tests {
         let facts = vec![
             started(100 * hour, "one"),
             note(101 * hour, "ready"),
-            // Without a clock that a battery keeps.
+            // This host has no battery-backed clock.
             started(0, "two"),
             started(hour, "two"),
             clock_set(112 * hour, 110 * 3_600_000),

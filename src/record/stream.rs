@@ -1,10 +1,13 @@
-//! The output of one child: a pipe, a bounded segment behind it, a bounded ring of lines, the sinks.
+//! The output of one child: a pipe, a bounded segment file behind it, a bounded ring of lines, and the sinks.
 //!
-//! Several threads meet here, and none waits for another longer than a copy takes: the daemon's thread marks where a
-//! generation begins and ends, the logger's reads and cuts, the devices' say what is dealt with.
+//! Three kinds of threads share a stream, and none blocks another for longer than a copy takes:
 //!
-//! A generation is a place in the bytes: when one begins or ends, the FIFO is pumped empty first, so everything before the mark
-//! was written by the one before.
+//! * the daemon's thread marks where a generation starts and exits;
+//! * the logger thread reads the output and splits it into lines;
+//! * the sink threads mark output as consumed.
+//!
+//! Generations are told apart by byte position. When one starts or exits, the FIFO is drained first, so
+//! everything before the mark belongs to the previous generation.
 
 use std::collections::VecDeque;
 use std::io;
@@ -25,17 +28,17 @@ use super::{Line, lock};
 use crate::os::pipe::LogPipe;
 use crate::plan::{Probe, Stamp};
 
-/// The output of one child. Cheap to clone; all clones are the same stream.
+/// The output of one child. It is cheap to clone, and all clones refer to the same stream.
 #[derive(Clone, Debug)]
 pub struct Stream {
-    /// `None`: not captured, and nothing is kept of it.
+    /// Standard output, or both streams if they are combined. It is `None` if output is not captured.
     pub(super) source: Option<Arc<Source>>,
-    /// Standard error, if it is kept apart.
+    /// Standard error, if it is kept separate.
     pub(super) errors: Option<Arc<Source>>,
     pub(super) logger: Arc<Logger>,
 }
 
-/// Which of two streams that are kept apart.
+/// Identifies standard output or standard error when the two are kept separate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Name {
     Output,
@@ -50,30 +53,33 @@ impl Name {
         }
     }
 
-    /// The name of its pipe; no child can have it.
+    /// Returns the name of this stream's pipe, which cannot collide with the path of a child.
     pub(super) fn pipe(self, path: &str) -> String {
         format!("{path}+{}", self.word())
     }
 }
 
 impl Stream {
-    /// What the child gets as standard output and error; `None`: not captured.
+    /// Returns the descriptor for the child's standard output and error, or `None` if they are not captured.
     pub fn writer(&self) -> Option<Arc<OwnedFd>> {
         self.source.as_ref().map(|source| source.writer())
     }
 
-    /// What it gets as standard error, if that is kept apart.
+    /// Returns the descriptor for the child's standard error, if that is kept separate.
     pub fn errors(&self) -> Option<Arc<OwnedFd>> {
         self.errors.as_ref().map(|errors| errors.writer())
     }
 
-    /// Everything written so far was the last generation's; from now on it is this one's.
+    /// Attributes all further output to this generation. Output so far belongs to the previous one.
     pub fn begin(&self, generation: u64, incident: u64) {
         self.mark(|_| Turn { generation, incident, ended: false });
     }
 
-    /// The generation has ended and nothing of it is left: what it wrote is read to the end, an unfinished line is
-    /// closed. Best called between *emptied* and telling the engine, so that `why` has the last lines.
+    /// Marks the generation as exited, once none of its processes is left. Its remaining output is read, and
+    /// an unfinished line is terminated.
+    ///
+    /// Call this after the cgroup is empty and before the engine learns of the exit, so that `why` has the
+    /// last lines.
     pub fn end(&self) {
         self.mark(|turn| Turn { ended: true, ..turn });
     }
@@ -90,7 +96,7 @@ impl Stream {
         }
     }
 
-    /// Lines dropped so far.
+    /// Returns the number of lines dropped so far.
     pub fn dropped(&self) -> u64 {
         self.sources().map(|source| source.dropped.load(Ordering::Relaxed)).sum()
     }
@@ -116,29 +122,29 @@ impl Stream {
     }
 }
 
-/// What the threads share of a child's output.
+/// The state of one output pipe, shared between the threads.
 #[derive(Debug)]
 pub(super) struct Source {
     pub(super) path: Arc<str>,
-    /// `None`: both streams in one.
+    /// The stream that this pipe carries, or `None` if it carries both.
     pub(super) name: Option<Name>,
-    /// Its number with the logger.
+    /// The token that identifies this pipe to the logger.
     pub(super) token: u64,
     pub(super) intake: Mutex<Intake>,
     pub(super) ring: Mutex<Ring>,
     pub(super) waiters: Mutex<Waiters>,
-    /// Lines dropped.
+    /// The number of lines dropped.
     pub(super) dropped: AtomicU64,
     /// When this daemon began to read the pipe, in milliseconds since 1970.
     #[cfg(feature = "full")]
     pub(super) opened: u64,
     /// When this daemon read the first line, or 0.
     pub(super) first_line: AtomicU64,
-    /// All of them get every line.
+    /// The destinations, each of which gets every line.
     pub(super) sinks: Vec<Sink>,
 }
 
-/// Where lines go.
+/// A destination for output lines.
 #[derive(Debug)]
 pub(super) enum Sink {
     Journal,
@@ -146,24 +152,24 @@ pub(super) enum Sink {
     File(Arc<Share>, Arc<Device<files::Job>>),
 }
 
-/// Whose bytes.
+/// The generation and incident that a piece of output belongs to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Turn {
     pub(super) generation: u64,
     pub(super) incident: u64,
-    /// What still comes is of somebody it left behind.
+    /// Whether the generation has exited. Further output then comes from a process that it left behind.
     pub(super) ended: bool,
 }
 
-/// Bytes on their way from the child to the logger.
+/// Reads a child's pipe, and tracks which generation wrote each byte.
 #[derive(Debug)]
 pub(super) struct Intake {
     pub(super) pipe: LogPipe,
-    /// Whose the next byte to be read is.
+    /// The origin of the next byte to be read.
     turn: Turn,
-    /// Positions at which that changes, in order.
+    /// The positions at which the origin changes, in ascending order.
     marks: VecDeque<(u64, Turn)>,
-    /// The logger holds an unfinished line, or has losses to say.
+    /// Whether the logger holds an unfinished line, or has losses to report.
     pub(super) pending: bool,
     /// The position at which the output of the current generation begins, or `i64::MIN` if there is no older output.
     began: i64,
@@ -174,20 +180,20 @@ pub(super) struct Intake {
 /// The last lines of a generation are taken from this many bytes.
 const FINAL_BYTES: i64 = 4 << 10;
 
-/// What [`Intake::read`] found.
+/// The result of [`PipeReader::read`].
 #[derive(Debug)]
 pub(super) struct Piece {
-    /// Bytes added to the buffer.
+    /// The number of bytes added to the buffer.
     pub(super) len: usize,
-    /// After so many of them it is somebody else's.
+    /// The offsets within the chunk at which the origin changes, each with the new origin.
     pub(super) marks: Vec<(usize, Turn)>,
-    /// Position after the last of them.
+    /// The segment position after the chunk.
     pub(super) position: u64,
 }
 
 impl Intake {
     pub(super) fn new(pipe: LogPipe) -> Intake {
-        // A child that an earlier daemon started goes on under its own generation.
+        // A child that an earlier daemon started keeps its generation.
         let [generation, incident] = pipe.last_writer();
         let turn = Turn { generation, incident, ended: false };
         let began = pipe.writer_start().unwrap_or(i64::MIN);
@@ -199,9 +205,10 @@ impl Intake {
         Intake { pipe, turn, marks, pending: false, began, finished: (0, 0, 0) }
     }
 
-    /// From here on it is the next one's. Whether the logger has to do something about it now.
+    /// Changes the origin of all further output. Returns whether the logger must poll the pipe now.
     fn mark(&mut self, next: impl FnOnce(Turn) -> Turn) -> bool {
-        // When there is no room the rest gets the wrong generation; the logger makes room at once.
+        // If the segment is full, the rest is attributed to the wrong generation. The logger frees space
+        // right away.
         while self.pipe.pump().is_ok_and(|moved| moved > 0) {}
         let unread = self.pipe.unread().unwrap_or(0);
         let next = next(self.last_turn());
@@ -212,7 +219,7 @@ impl Intake {
             self.began = end;
             let _ = self.pipe.set_writer_start(end.cast_unsigned());
         }
-        // Without it the next daemon would not know whose lines they are; they would still be there.
+        // If this fails, the next daemon still has the lines, but does not know their generation.
         let _ = self.pipe.set_writer([next.generation, next.incident]);
         if unread == 0 && self.marks.is_empty() {
             self.turn = next;
@@ -255,12 +262,12 @@ impl Intake {
         Ok(())
     }
 
-    /// Whose the next byte to be read is.
+    /// Returns the origin of the next byte to be read.
     pub(super) fn turn(&self) -> Turn {
         self.turn
     }
 
-    /// Who writes now.
+    /// Returns the origin of the bytes that are written now.
     pub(super) fn last_turn(&self) -> Turn {
         self.marks.back().map_or(self.turn, |(_, turn)| *turn)
     }
@@ -280,18 +287,18 @@ impl Intake {
     }
 }
 
-/// Who waits for a text. That of readiness is looked for from the beginning: when somebody waits for it, so much may have come
-/// after it that it is in memory no more.
+/// The tasks that wait for a text in the output. The `ready.log` text is searched for from the start, because
+/// it may have left the ring by the time a task waits for it.
 #[derive(Debug, Default)]
 pub(super) struct Waiters {
     all: Vec<Waiter>,
-    /// What readiness needs.
+    /// The text of the `ready.log` probe.
     ready: Option<String>,
-    /// The last generation that has written it.
+    /// The last generation that wrote the `ready.log` text.
     seen: Option<u64>,
 }
 
-/// Somebody who waits for a text.
+/// A task that waits for a text in the output of one generation.
 #[derive(Debug)]
 struct Waiter {
     generation: u64,
@@ -304,19 +311,19 @@ impl Source {
         lock(&self.intake).pipe.writer()
     }
 
-    /// `stdout` or `stderr`, where that is known.
+    /// Returns `stdout` or `stderr`, if the streams are kept separate.
     pub(super) fn stream(&self) -> Option<String> {
         self.name.map(|name| name.word().to_owned())
     }
 
-    /// The last `n` lines that were read at that moment or later.
+    /// Returns the last `n` lines read at or after `since`.
     pub(super) fn last(&self, n: usize, since: Read) -> Vec<(Read, Line)> {
         let mut lines = lock(&self.ring).last(n, since, &self.path);
         lines.iter_mut().for_each(|(_, line)| line.stream = self.stream());
         lines
     }
 
-    /// What the plan says of readiness from now on.
+    /// Sets the readiness probe, so that the text of a `ready.log` probe is searched for.
     pub(super) fn set_ready(&self, ready: Option<&Probe>) {
         let text = if let Some(Probe::Log(text)) = ready { Some(text) } else { None };
         let mut waiters = lock(&self.waiters);
@@ -338,12 +345,12 @@ impl Source {
             return;
         }
         if found.await.is_err() {
-            // Nobody reads any more: it will never be there.
+            // The output is no longer being read, so the text will never appear.
             std::future::pending().await
         }
     }
 
-    /// Tells those who wait for something that stands in `bytes`; forgets those who have gone.
+    /// Wakes the waiters whose text occurs in `bytes`, and removes those that have been cancelled.
     pub(super) fn tell_waiters(&self, generation: u64, bytes: &[u8]) {
         let has = |text: &str| memchr::memmem::find(bytes, text.as_bytes()).is_some();
         let Waiters { all, ready, seen } = &mut *lock(&self.waiters);
@@ -362,7 +369,7 @@ impl Source {
         }
     }
 
-    /// Whether no long line of another service is on its way to the same file.
+    /// Returns `false` while another service is in the middle of writing a long line to the same file.
     pub(super) fn may_write(&self) -> bool {
         self.sinks.iter().all(|sink| match sink {
             Sink::File(share, _) => share.log.is_free_for(self.token),
@@ -370,7 +377,7 @@ impl Source {
         })
     }
 
-    /// A line is on its way that has no end yet, or it has ended.
+    /// Notes that a long line has begun (`open`) or ended, so that other writers of the file wait for it.
     pub(super) fn set_line(&self, open: bool) {
         for sink in &self.sinks {
             if let Sink::File(share, _) = sink {
@@ -379,37 +386,39 @@ impl Source {
         }
     }
 
-    /// Counts lines that nobody will see.
+    /// Adds to the count of dropped lines.
     pub(super) fn count_dropped(&self, lines: u64) {
         self.dropped.fetch_add(lines, Ordering::Relaxed);
     }
 }
 
-/// Lines of one generation on their way to the sinks: whole ones, or a piece of one that is long. What was read is consumed when the last of them has let go of it:
-/// a daemon that dies before that reads it again.
+/// Output of one generation on its way to the sinks: whole lines, or a piece of a long line.
+///
+/// The bytes are marked as consumed when the last sink drops the batch. If the daemon dies before that, the
+/// next one reads them again.
 #[derive(Debug)]
 pub(super) struct Batch {
     pub(super) source: Arc<Source>,
-    /// Each line with its newline; a piece has none.
+    /// The lines with their newlines. A piece of a long line has none.
     pub(super) bytes: Vec<u8>,
-    /// Bytes of the first line that have come before, in pieces.
+    /// How many bytes of the first line were passed on in earlier pieces.
     pub(super) offset: u64,
-    /// How many lines end here.
+    /// The number of lines that end in this batch.
     pub(super) lines: u64,
-    /// Number of the first.
+    /// The number of the first line.
     pub(super) seq: u64,
-    /// Number of the first line after them that was passed on or dropped.
+    /// The number of the next line after this batch and any dropped lines that follow it.
     pub(super) next: u64,
-    /// When they were read.
+    /// When the lines were read.
     pub(super) at: u64,
     pub(super) turn: Turn,
-    /// Position after the last of them; 0: they do not come from the pipe, or it is only a piece. A long line is consumed when
-    /// it has ended: a daemon that dies before that reads all of it again.
+    /// The segment position after the batch. It is 0 if the batch is not from the pipe, or is only a piece. A
+    /// long line is consumed when it ends, so the next daemon reads all of it again if this one dies earlier.
     pub(super) position: u64,
 }
 
 impl Batch {
-    /// Each line with its number, without its newline, cut where it is too long.
+    /// Calls `each` with the number and text of every line, without the newline. Overlong lines are split.
     pub(super) fn each(&self, mut each: impl FnMut(u64, &[u8])) {
         each_line(&self.bytes, self.seq, true, &mut each);
     }
@@ -418,18 +427,20 @@ impl Batch {
 impl Drop for Batch {
     fn drop(&mut self) {
         if self.position > 0 {
-            // A cursor that cannot be written costs a repetition after the daemon's death, nothing now.
+            // If the position cannot be stored, the only effect is that lines are repeated after a daemon
+            // crash.
             let _ = lock(&self.source.intake).pipe.consumed(self.position, self.next);
         }
     }
 }
 
-/// Bytes of one line at most; a longer one becomes several, and says so.
+/// The maximum length of a line in bytes. A longer line is split, and the pieces are marked.
 pub(super) const MAX_LINE: usize = 16 << 10;
-/// Ends a piece of a line that goes on in the next.
-pub(super) const GOES_ON: &str = " [woodward: goes on]";
+/// The suffix of a piece of a long line that continues in the next piece.
+pub(super) const GOES_ON: &str = " [woodward: line continues]";
 
-/// Each line of `bytes` without its newline, the pieces of a long one under one number. `pieces`: what has no newline goes on.
+/// Calls `each` with every line of `bytes`, without its newline. The pieces of a long line share one number.
+/// If `pieces` is set, a last line without a newline is marked as continuing.
 pub(super) fn each_line(bytes: &[u8], first: u64, pieces: bool, each: &mut impl FnMut(u64, &[u8])) {
     let mut rest = bytes;
     let mut seq = first;

@@ -1,7 +1,7 @@
-//! Counts that only grow: how often each child was restarted, and why; and how long its last start took.
+//! Counts how often each child was restarted and why, and records how long its last start took.
 //!
-//! Facts in memory are bounded and a history is long, so what is to be counted is counted as it happens. It begins anew
-//! with each daemon, as every counter of a process does.
+//! Events are counted as they happen, because only the recent ones are in memory and the history is too long
+//! to scan. Like all counters of a process, these start from zero in each daemon.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -11,30 +11,30 @@ use woodward_engine::Time;
 use super::fact::FactLine;
 use super::kinds::FactKind;
 
-/// Why a child was restarted.
+/// The reason why a child was restarted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Restarted {
-    /// It exited.
+    /// The process exited by itself.
     Exit,
-    /// A signal that woodward did not send.
+    /// The process was killed by a signal that woodward did not send.
     Signal,
-    /// The kernel killed it, or a process of it, for its memory.
+    /// The kernel's out-of-memory killer killed one of its processes.
     OutOfMemory,
-    /// Its health check failed.
+    /// The health check failed.
     Unhealthy,
-    /// It was not ready in time, or could not be started.
+    /// The child was not ready in time, or could not be started.
     StartFailed,
-    /// The strategy of its supervisor restarts it with a sibling.
+    /// The supervisor's strategy restarted it together with a sibling.
     Sibling,
-    /// A changed tree file.
+    /// An apply changed its configuration.
     Apply,
-    /// A person.
+    /// An operator requested the restart.
     Manual,
 }
 
 impl Restarted {
-    /// As it is written in JSON and in labels.
+    /// Returns the name that is used in JSON and in metric labels.
     pub fn name(self) -> &'static str {
         match self {
             Restarted::Exit => "exit",
@@ -49,30 +49,31 @@ impl Restarted {
     }
 }
 
-/// The counts of one child.
+/// The counters of one child.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Counts {
-    /// Restarts by reason.
+    /// The number of restarts for each reason.
     pub restarts: BTreeMap<Restarted, u64>,
-    /// From the start of its last generation that became ready until it was, milliseconds.
+    /// How many milliseconds the last generation that became ready took to do so.
     pub ready_ms: Option<u64>,
 }
 
-/// The counts of all children, boxed: a table has room for twice as many.
+/// The counters of all children. The values are boxed, because a hash table allocates up to twice as many
+/// slots as it uses.
 #[derive(Debug, Default)]
 pub(super) struct Tally(HashMap<Box<str>, Box<Entry>>);
 
 #[derive(Debug, Default)]
 struct Entry {
     counts: Counts,
-    /// How its last generation ended.
+    /// How the last generation exited, which becomes the reason for the next restart.
     end: Option<Restarted>,
-    /// Which generation was started last, and when by the clock that nobody sets.
+    /// The generation that was started last, and its start time on the monotonic clock.
     started: Option<(u64, Time)>,
 }
 
 impl Tally {
-    /// Counts a fact that happens now, if it is to be counted.
+    /// Updates the counters for an event that happens at `now`.
     pub(super) fn count(&mut self, fact: &FactLine, now: Time) {
         let kind = fact.kind();
         if !matches!(
@@ -116,12 +117,12 @@ impl Tally {
         *entry.counts.restarts.entry(why).or_default() += 1;
     }
 
-    /// The counts of `path`.
+    /// Returns the counters of `path`.
     pub(super) fn of(&self, path: &str) -> Counts {
         self.0.get(path).map(|entry| entry.counts.clone()).unwrap_or_default()
     }
 
-    /// The child is no more.
+    /// Removes the counters of a child that no longer exists.
     pub(super) fn forget(&mut self, path: &str) {
         self.0.remove(path);
     }
@@ -177,7 +178,7 @@ mod tests {
     #[test]
     fn the_time_to_readiness_is_that_of_the_same_generation_whatever_the_clock_is_set_to() {
         let mut tally = Tally::default();
-        // The first moments of a host whose clock comes from the network.
+        // The wall clock jumps, as it does when a host gets the time from the network after booting.
         tally.count(&fact(1000, 3, "starting"), Time(1000));
         tally.count(&fact(1_795_224_000_000, 3, "ready"), Time(3500));
         assert_eq!(tally.of("t/a").ready_ms, Some(2500));

@@ -1,4 +1,4 @@
-//! Whole streams: a child's descriptor at one end, memory and sinks at the other.
+//! End-to-end tests of output streams, from a child's descriptor to memory and the sinks.
 
 mod log_files;
 
@@ -13,12 +13,12 @@ use tempfile::TempDir;
 use super::*;
 use crate::plan::RateLimit;
 
-/// A worker about which nothing is special.
+/// Returns a minimal worker plan with this output.
 pub(super) fn worker(output: Output) -> WorkerPlan {
     WorkerPlan { path: "t/a".to_owned(), command: vec!["true".to_owned()], output, ..WorkerPlan::default() }
 }
 
-/// A record in a directory of its own, and a child in it.
+/// A record in a temporary directory, with the stream of one child.
 struct Bed {
     dir: TempDir,
     record: Record,
@@ -41,13 +41,13 @@ impl Bed {
         Bed { dir, record, stream }
     }
 
-    /// With a log file `a.log`.
+    /// Creates a fixture whose child writes to the log file `a.log`.
     fn with_file(max_size: Option<u64>, keep: u32, rate: Option<RateLimit>) -> Bed {
         let dir = tempfile::tempdir().expect("a directory").keep();
         let file = dir.join("a.log");
         let worker = worker(Output::File { file, max_size, keep });
         let bed = Bed::new(&WorkerPlan { log_rate_limit: rate, ..worker });
-        // The directory of the log file goes with the bed.
+        // Link the log directory into the fixture's directory, where the tests look for it.
         std::os::unix::fs::symlink(&dir, bed.dir.path().join("logs")).expect("a link");
         bed
     }
@@ -61,7 +61,7 @@ impl Bed {
         self.child().write_all(bytes.as_ref()).expect("written");
     }
 
-    /// Lines in memory, with their generations.
+    /// Returns the lines in memory, each with its generation.
     async fn lines(&self) -> Vec<(u64, String)> {
         settled(&self.record).await;
         let lines = self.record.lines(&["t".to_owned()], usize::MAX);
@@ -79,23 +79,23 @@ impl Bed {
     }
 }
 
-/// As [`Record::settled`], without its patience: that may end on a busy machine.
+/// Like [`Record::settled`], but with a longer timeout, because the usual one may expire on a busy machine.
 async fn settled(record: &Record) {
     let settled = tokio::time::timeout(crate::wait::timeout(), record.0.logger.settled()).await;
-    assert!(settled.is_ok(), "the logger has nothing to say any more");
+    assert!(settled.is_ok(), "the logger should have read all output");
 }
 
-/// As [`Record::close`], in the same way.
+/// Like [`Record::close`], but with a longer timeout.
 async fn closed(record: &Record) {
     record.keep();
     settled(record).await;
     assert!(
         tokio::time::timeout(crate::wait::timeout(), record.0.sinks.flushed()).await.is_ok(),
-        "all is where it belongs"
+        "the sinks should have written everything"
     );
 }
 
-/// Waits for what another thread is about to do.
+/// Waits for a condition that another thread is about to make true.
 async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let wait = async {
         while !holds() {
@@ -184,7 +184,7 @@ async fn a_line_that_never_ends_is_cut_and_says_so() {
     until("the writer is never blocked", || writer.is_finished()).await;
     bed.stream.end();
     let lines = bed.lines().await;
-    assert!(lines.iter().rev().skip(1).all(|(_, text)| text.ends_with(" [woodward: goes on]")));
+    assert!(lines.iter().rev().skip(1).all(|(_, text)| text.ends_with(" [woodward: line continues]")));
     let kept: usize = lines.iter().map(|(_, text)| text.len()).sum();
     assert!((32 << 10..=64 << 10).contains(&kept), "{kept}");
     assert_eq!(bed.file().await, "x".repeat(1 << 20) + "\n", "a file has it whole");
@@ -253,7 +253,7 @@ async fn the_line_of_readiness_is_seen_though_there_is_no_room_for_it() {
     let bed = Bed { dir, record, stream };
     bed.stream.begin(1, 0);
     bed.write("it is ready\n");
-    // Nobody waits yet when it is thrown away.
+    // The line is discarded before anything waits for it.
     settled(&bed.record).await;
     let waiting = bed.stream.wait_for(1, "is ready".to_owned());
     tokio::time::timeout(Duration::from_secs(30), waiting).await.expect("it is told");
@@ -299,7 +299,8 @@ async fn a_history_that_cannot_be_written_costs_memory_nothing() {
     record.keep();
     closed(&record).await;
     let mut kinds: Vec<_> = record.facts("").iter().map(|fact| fact.kind.clone()).collect();
-    // It is said whenever the disk is first asked.
+    // The failure may be reported before or after the other event, depending on when the disk is first
+    // accessed.
     kinds.sort();
     assert_eq!(kinds, ["daemon_started", "ended", "history_lost"]);
 }
@@ -312,7 +313,7 @@ async fn whoever_asks_for_the_history_gets_what_could_not_be_written_too() {
     first.fact(ended(1));
     closed(&first).await;
     drop(first);
-    // The file can be read, and nobody can write to it.
+    // Replace the history with a file that is readable but not writable.
     let file = dir.path().join("history/history.jsonl");
     std::fs::rename(&file, file.with_extension("jsonl.1")).expect("moved");
     std::os::unix::fs::symlink("/proc/version", &file).expect("a link");
@@ -377,7 +378,7 @@ async fn a_line_of_readiness_is_found_though_much_came_before_anybody_waited_for
         tokio::time::timeout(Duration::ZERO, waiting).await.is_ok()
     };
     assert!(found(1, "is up").await && !found(2, "is up").await && !found(1, "is ready").await);
-    // Another tree was applied: the service is started again, its stream stays.
+    // Simulate an apply, which restarts the service but keeps its stream.
     bed.record.stream(&ready("is ready"), "t/a").expect("the stream again");
     assert!(!found(1, "is ready").await);
     bed.stream.begin(2, 0);
@@ -495,7 +496,7 @@ async fn a_disk_that_hangs_holds_up_no_other() {
     until("the file that was held up", || there(&shm.path().join("hangs"), "one")).await;
 }
 
-/// A second daemon in the places of `bed`, whose own record is gone.
+/// Opens a record in `dir`, as a new daemon would.
 fn follower(dir: &Path, history: bool) -> Record {
     let history = history.then(|| dir.join("history"));
     let places = Places { journal: dir.join("none"), ..Places::new(dir.join("run"), history) };
@@ -510,7 +511,7 @@ async fn a_daemon_that_follows_knows_what_happened_before_it_and_numbers_go_on()
         first.fact(FactLine::note(5, 0x7f3a, "t/a", 1, "ended", "ended: exit 1".to_owned()));
         first.keep();
         let (last, seq) = (first.last_incident(), first.facts("").last().expect("a fact").seq);
-        // No `close`: it was killed.
+        // Skip `close`, as if the daemon had been killed.
         drop(first);
         let second = follower(dir.path(), history);
         assert_eq!((second.last_incident(), last), (0x7f3a, 0x7f3a));
@@ -537,7 +538,7 @@ async fn what_a_killed_daemon_had_not_written_yet_its_follower_adds_to_the_histo
     let numbers: Vec<u64> = facts.iter().map(|fact| fact.seq).collect();
     assert_eq!(numbers, [1, 2, 3, 4]);
     assert_eq!(facts[1].text, "ended: exit 1");
-    // Without the daemon: what only the run state has.
+    // Without a daemon, reading also returns the events that are only in the run state.
     let last = follower(dir.path(), false);
     drop(last);
     let all =
@@ -554,7 +555,7 @@ async fn the_run_state_of_another_boot_is_not_believed() {
     assert_eq!(next.facts("").len(), 1);
 }
 
-/// The fields of the next record but one's own facts.
+/// Returns the next journal record that is a child's output rather than an event.
 fn next_of_child(socket: &UnixDatagram) -> String {
     let mut buffer = vec![0; 1 << 16];
     loop {
@@ -632,7 +633,7 @@ async fn a_journal_that_reads_nothing_blocks_no_child_and_every_loss_is_counted(
     settled(&bed.record).await;
     assert!(bed.stream.dropped() > 0);
     let dropped = bed.stream.dropped();
-    // It wakes up: what was taken comes, what was not is said.
+    // When the journal resumes, it gets the queued lines and a notice about the dropped ones.
     let reader = std::thread::spawn(move || {
         let mut lines = 0;
         loop {
@@ -677,8 +678,8 @@ async fn the_end_waits_for_lines_that_a_full_queue_holds_back() {
     let text = [[b'x'; 999].as_slice(), b"\n"].concat();
     (0..LINES).for_each(|_| child.write_all(&text).expect("written"));
     closed(&record).await;
-    // As much as is there when the program ends.
+    // Mark the point at which the program would exit.
     UnixDatagram::unbound().and_then(|end| end.send_to(b"end", address)).expect("the journal is there");
-    // On a busy machine some have waited too long.
+    // On a busy machine, some lines wait too long and are dropped.
     assert_eq!(reader.join().expect("no panic") + stream.dropped() as usize, LINES);
 }

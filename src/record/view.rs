@@ -1,4 +1,5 @@
-//! The published view: what `status` shows, read without asking anybody.
+//! The published view: a snapshot of all supervisors and services, which `status` reads without waiting for
+//! the dispatcher.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -6,57 +7,60 @@ use serde::{Deserialize, Serialize};
 
 use super::format::{clock, from_rfc3339, rfc3339};
 
-/// One supervisor or worker, as `status --json` prints it. Keys are added, never renamed.
+/// One supervisor or service, as `status --json` prints it. Keys may be added, but are never renamed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Row {
-    /// Full path.
+    /// The full path.
     pub path: String,
-    /// What it is.
+    /// The kind of child.
     pub kind: Kind,
-    /// Its state.
+    /// The current state.
     pub state: State,
-    /// Main process, while one runs.
+    /// The PID of the main process, while one is running.
     pub pid: Option<i32>,
-    /// Generation; 0 when never started.
+    /// The current or last generation, or 0 if the child was never started.
     pub generation: u64,
-    /// Restarts since the tree was started.
+    /// The number of restarts since the tree was started.
     pub restarts: u32,
-    /// Since when it is in this state: RFC 3339, UTC, milliseconds.
+    /// When the child entered this state, as an RFC 3339 timestamp in UTC with milliseconds.
     pub since: String,
-    /// The last change in one clause: `killed by SIGKILL`, `restarted with channel`.
+    /// The last change in one clause, such as `killed by SIGKILL` or `restarted with channel`.
     pub reason: Option<String>,
-    /// A person's hold.
+    /// The hold that an operator has put on the child, if any.
     pub held: Option<Held>,
-    /// When a back-off, a parking or a deadline of readiness ends, as `since`.
+    /// When the current backoff, parking period or readiness timeout ends, in the format of `since`.
     pub next: Option<String>,
-    /// How it ended last: `exit 1`, `SIGKILL`.
+    /// The last exit status, such as `exit 1` or `SIGKILL`.
     pub exit: Option<String>,
-    /// Supervisors: strategy.
+    /// The restart strategy of a supervisor.
     pub strategy: Option<String>,
-    /// Supervisors: `dependencies`, if their children start and restart by what each is after; else not told.
+    /// `dependencies` for a supervisor that starts and restarts its children in dependency order, and
+    /// otherwise `None`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub order: Option<String>,
-    /// With that order: the ids of the siblings it is after.
+    /// The IDs of the siblings that this child depends on, if its supervisor uses dependency order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub after: Vec<String>,
-    /// Supervisors and children with an account of their own: restarts in the window, limit, window in seconds.
+    /// The restart budget of a supervisor, or of a child that has its own restart limit.
     pub limit: Option<Limit>,
-    /// What readiness waits for, while starting: `log "Manager Application …"`.
+    /// What the readiness probe of a starting child waits for, such as `tcp 127.0.0.1:3205`. For a waiting
+    /// child, the path of the sibling that it waits for.
     pub waits_for: Option<String>,
-    /// Lines of output dropped (rate limit, full disk), since the daemon's start.
+    /// The number of output lines dropped since the daemon started, for example by a rate limit or a full
+    /// disk.
     pub dropped_lines: u64,
-    /// `STATUS=` of sd_notify.
+    /// The last `STATUS=` text that the service sent through sd_notify.
     pub status_text: Option<String>,
-    /// Its health, while it is watched.
+    /// The health check results, while the service is being checked.
     #[serde(default)]
     pub health: Option<HealthRecord>,
-    /// It is planned so that a person starts it (`autostart = false`), and nobody has.
+    /// Whether the child has `autostart = false` and no operator has started it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub manual: bool,
 }
 
 impl Row {
-    /// Nothing is to be said about it: it is up, done, or a person is to start it.
+    /// Returns whether the child needs no attention: it is up, has completed, or waits for a manual start.
     pub fn is_as_planned(&self) -> bool {
         matches!(self.state, State::Up | State::Done) || self.manual
     }
@@ -89,7 +93,8 @@ pub(crate) fn blank(path: &str) -> Row {
     }
 }
 
-/// The health of what runs. It changes with each check, which publishes nothing: rows share it.
+/// The live health check results of a running service. Rows share them by reference, because a check does not
+/// publish a new view.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(from = "Checks", into = "Checks")]
 pub struct HealthRecord(Arc<Mutex<Checks>>);
@@ -131,23 +136,24 @@ impl From<HealthRecord> for Health {
     }
 }
 
-/// What is known of the health of one generation.
+/// The health check results of one generation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Health {
-    /// Good answers; of a watchdog, signs of life.
+    /// The number of successful checks, or of keep-alive messages for a watchdog.
     pub good: u32,
-    /// Good answers and misses.
+    /// The total number of checks, successful or not.
     pub asked: u32,
-    /// The last miss.
+    /// The last failed check.
     pub last_failure: Option<Failure>,
-    /// It starves by these figures and has its grace period.
+    /// The pressure figures, if the service is starved and in its grace period.
     pub starved: Option<String>,
-    /// It is not asked while this path is not up.
+    /// The path of a dependency that is down. Checks are suspended until it is up.
     pub waits_for: Option<String>,
 }
 
 impl Health {
-    /// `7 of 7`, and whatever keeps it from being asked. `zone`: seconds east of Greenwich.
+    /// Returns a summary such as `7 of 7`, followed by any suspension, starvation or last failure. `zone` is
+    /// the UTC offset in seconds.
     pub fn words(&self, zone: i32) -> String {
         let mut text = format!("{} of {}", self.good, self.asked);
         if let Some(other) = &self.waits_for {
@@ -164,21 +170,21 @@ impl Health {
     }
 }
 
-/// A missed answer.
+/// A failed health check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
-    /// When, as `since` of a row.
+    /// When the check failed, as an RFC 3339 timestamp.
     pub at: String,
-    /// Why, in one clause: `tcp 127.0.0.1:3201: connection refused`.
+    /// The reason in one clause, such as `tcp 127.0.0.1:3201: connection refused`.
     pub text: String,
 }
 
-/// Its name in version 0.1.
+/// The name of `HealthRecord` in version 0.1.
 #[doc(hidden)]
 pub use HealthRecord as Pulse;
 
 impl HealthRecord {
-    /// What is known now.
+    /// Returns a copy of the current results.
     pub fn now(&self) -> Health {
         self.lock().health.clone()
     }
@@ -200,12 +206,12 @@ impl HealthRecord {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Why the last answer was missed.
+    /// Returns the reason for the last failed check, or an empty string.
     pub fn why(&self) -> String {
         self.now().last_failure.map(|failure| failure.text).unwrap_or_default()
     }
 
-    /// Changes what is known.
+    /// Updates the results.
     pub fn change(&self, change: impl FnOnce(&mut Health)) {
         change(&mut self.lock().health);
     }
@@ -217,7 +223,7 @@ impl PartialEq for HealthRecord {
     }
 }
 
-/// Kinds of rows.
+/// The kind of child that a row describes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[allow(missing_docs, reason = "the names are the documentation")]
@@ -229,7 +235,7 @@ pub enum Kind {
     Task,
 }
 
-/// States of rows.
+/// The lifecycle state of a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[allow(missing_docs, reason = "the engine's states, see woodward_engine::view::State")]
@@ -244,32 +250,32 @@ pub enum State {
     Parked,
 }
 
-/// A hold by a person.
+/// A hold that an operator set with `woodward hold`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Held {
-    /// Who asked for it.
+    /// The operator who requested the hold.
     pub by: String,
-    /// Why, as they wrote it.
+    /// The operator's comment.
     pub text: Option<String>,
-    /// Its end, as `since` of a row.
+    /// When the hold expires, as an RFC 3339 timestamp.
     pub until: Option<String>,
 }
 
-/// An account of restarts.
+/// A restart limit, and how much of it is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limit {
-    /// Restarts in the window.
+    /// The number of restarts in the current window.
     pub used: u32,
-    /// Limit.
+    /// The number of restarts allowed within the window.
     pub intensity: u32,
-    /// Window in seconds.
+    /// The length of the window in seconds.
     pub period: u32,
-    /// What giving up means; `None`: not told.
+    /// What happens when the limit is exceeded, if that is reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exhausted: Option<Exhausted>,
 }
 
-/// What giving up means, in the words of tree files.
+/// What happens when a restart limit is exceeded: the values of the `exhausted` key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[allow(missing_docs, reason = "see woodward_engine::spec::Exhausted")]
@@ -284,21 +290,22 @@ pub enum Exhausted {
 /// Everything `status` shows. Rows are in start order, each supervisor before its children.
 #[derive(Clone, Debug, Default)]
 pub struct View {
-    /// Grows with every publication.
+    /// A counter that increases each time a view is published.
     pub version: u64,
-    /// When the daemon was started, as `since` of a row.
+    /// When the daemon started, as an RFC 3339 timestamp.
     pub started: String,
-    /// Rows in chunks, so that publishing a change copies the pointers of one chunk and not the forest.
+    /// The rows in chunks, so that publishing a change copies the pointers of one chunk instead of all rows.
     pub chunks: Vec<Arc<Vec<Arc<Row>>>>,
 }
 
 impl View {
-    /// All rows in order.
+    /// Returns all rows in order.
     pub fn rows(&self) -> impl Iterator<Item = &Row> {
         self.chunks.iter().flat_map(|chunk| chunk.iter().map(|row| &**row))
     }
 
-    /// The same by a clock that was set since then, forward by so many milliseconds.
+    /// Returns a copy with all timestamps moved forward by `by` milliseconds, for use after the wall clock
+    /// was set.
     pub fn set_forward(&self, by: i64) -> View {
         let moved = |text: &mut String| {
             if let Some(at) = from_rfc3339(text) {
@@ -318,7 +325,7 @@ impl View {
         View { version: self.version, started, chunks }
     }
 
-    /// The row of a path.
+    /// Returns the row with this path.
     pub fn row(&self, path: &str) -> Option<&Row> {
         self.rows().find(|row| row.path == path)
     }

@@ -1,7 +1,9 @@
-//! Trees that no daemon answers for. A tree that gave up must stay visible after its daemon has exited.
+//! Tracks the trees that no daemon answers for. A tree that gave up must stay visible after its daemon has
+//! exited.
 //!
-//! The history is the first source, because it survives a restart of the console and `woodward forget` clears it. Where it
-//! cannot be found, as with `--socket` but no `--state`, the console relies on the events that it followed itself.
+//! The history is the first source, because it survives a restart of the console and `woodward forget` clears
+//! it. Where it cannot be found, as with `--socket` but no `--state`, the console relies on the events that
+//! it followed itself.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -37,9 +39,9 @@ struct Memory {
 
 #[derive(Default)]
 struct Tree {
-    /// Its rows when a page last showed them. Empty if no page has been open.
+    /// The tree's rows when a page last showed them. It is empty if no page has been open.
     rows: Vec<Row>,
-    /// Its `tree_ended` event, unless it has been started since.
+    /// The tree's `tree_ended` event, unless it has been started since.
     end: Option<FactLine>,
 }
 

@@ -1,14 +1,19 @@
-//! Who asks, and whether they may: every request passes here first.
+//! Authenticates and authorizes requests. Every request passes through here first.
 //!
-//! | refused | why |
+//! | rejected request | attack prevented |
 //! |---|---|
-//! | a `Host` that is no name of this host | a page from elsewhere has pointed its own name here |
-//! | an `Origin` that is not this console, another site's fetch | a page from elsewhere wants to steer it |
-//! | a change with a cookie and without the page's token | the same, should a browser send no `Origin` |
+//! | The `Host` header is not a name of this host. | DNS rebinding |
+//! | The `Origin` is not this console, or another site fetches. | cross-site requests |
+//! | A change has the cookie but not the page's token. | the same, if a browser sends no `Origin` |
 //!
-//! A person shows who they are in one of four ways: the cookie of a session; name and password with each request, as
-//! scrapers and `curl -u` do; the key of the printed link; or a proxy that says it, and proves itself with its secret.
-//! What they may do is looked up each time, so that a changed account holds at once.
+//! A user authenticates in one of four ways:
+//!
+//! * with a session cookie;
+//! * with a name and password in each request, as scrapers and `curl -u` do;
+//! * with the key from the link that the console printed;
+//! * through a proxy that names the user and proves itself with a shared secret.
+//!
+//! The user's role is looked up for every request, so a change to an account takes effect immediately.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -24,79 +29,81 @@ use super::sessions::{Session, Sessions, same, secret};
 use crate::control::message::Problem;
 use crate::store::renewed::Renewed;
 
-/// What the page sends with a change: the token of its session.
+/// The header in which the page sends its session's CSRF token with every change.
 const TOKEN: &str = "x-woodward-token";
-/// What a proxy proves itself with.
+/// The header in which a proxy sends the shared secret.
 const SECRET: &str = "x-woodward-secret";
 
-/// Who may come in.
+/// The way in which users log in.
 #[derive(Debug)]
 pub enum Entry {
-    /// Whoever has the link that was printed: the person who started the console.
+    /// Anyone with the printed link logs in as the user who started the console.
     Link {
-        /// Part of the link.
+        /// The secret key in the link.
         key: String,
-        /// Login name of that person.
+        /// The login name of the user who started the console.
         name: String,
     },
-    /// Those who have an account.
+    /// Users log in with an account.
     Accounts(Arc<Accounts>),
 }
 
-/// A proxy in front that knows who asks.
+/// A reverse proxy that authenticates users itself.
 #[derive(Debug)]
 pub struct Proxy {
-    /// In which header it says so.
+    /// The header in which the proxy sends the user name.
     pub header: HeaderName,
-    /// What it proves itself with, as it stands in its file now.
+    /// The shared secret that authenticates the proxy. It is reread when its file changes.
     pub secret: Arc<Renewed<String>>,
 }
 
-/// Everything that decides who is let in.
+/// The configuration and state that decide who may use the console.
 #[derive(Debug)]
 pub struct Access {
     entry: Entry,
     proxy: Option<Proxy>,
-    /// What browsers may call this host, in small letters.
+    /// The host names under which browsers may reach the console, in lowercase.
     names: Vec<String>,
     https: bool,
-    /// Name of the cookie: browsers send those of all ports of a host to each.
+    /// The name of the session cookie. It contains the port, because browsers share cookies between all ports
+    /// of a host.
     cookie: String,
     sessions: Sessions,
     attempts: Attempts,
 }
 
-/// A person who is let in.
+/// An authenticated user.
 #[derive(Clone, Debug)]
 pub struct Visitor {
-    /// Name of the user.
+    /// The user name.
     pub name: String,
-    /// What they may do.
+    /// The user's role.
     pub role: Role,
-    /// They came with each request's own proof: no other page can have made the browser send it.
+    /// Whether the request carried its own credentials. Another site cannot make a browser send those, so no
+    /// CSRF token is needed.
     proved: bool,
     session: Option<Session>,
 }
 
-/// What the login page sends.
+/// The credentials that the login page sends.
 #[derive(Deserialize)]
 #[serde(untagged)]
 pub enum Login {
-    /// From the printed link.
+    /// A login with the printed link.
     Key {
-        /// Its key.
+        /// The key from the link.
         key: String,
     },
-    /// Of an account.
+    /// A login with an account.
     Password {
-        /// Its name.
+        /// The user name.
         name: String,
-        /// Its password.
+        /// The password.
         password: String,
     },
 }
 
-/// An answer that refuses.
+/// An error response that rejects a request.
 #[derive(Debug)]
 pub struct Refusal {
     status: StatusCode,
@@ -109,13 +116,14 @@ impl IntoResponse for Refusal {
     }
 }
 
-/// Refuses with this status.
+/// Returns an error response with this status.
 pub fn refused(status: StatusCode, problem: Problem) -> Refusal {
     Refusal { status, problem }
 }
 
 impl Access {
-    /// `names`: what the settings say besides those that are known.
+    /// Creates the access control. `names` is a comma-separated list of host names to accept besides
+    /// `localhost` and the host's own.
     pub fn new(entry: Entry, proxy: Option<Proxy>, names: &str, https: bool, listen: SocketAddr) -> Access {
         let own = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().to_lowercase();
         let short = own.split('.').next().unwrap_or_default().to_owned();
@@ -132,12 +140,12 @@ impl Access {
         }
     }
 
-    /// Whether people log in by name and password; else the link is the only way.
+    /// Returns whether users log in with a name and password, as opposed to the printed link.
     pub fn has_accounts(&self) -> bool {
         matches!(self.entry, Entry::Accounts(_))
     }
 
-    /// Whether a request can come from this console's own page, or from no page at all.
+    /// Rejects a request unless it comes from the console's own page or from a client that is not a browser.
     pub fn is_ours(&self, method: &Method, headers: &HeaderMap) -> Result<(), Refusal> {
         let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
         let host = text(header::HOST).unwrap_or_default();
@@ -158,7 +166,7 @@ impl Access {
                 return Err(elsewhere());
             }
         }
-        // A link from another page may open this one; another page may not read it.
+        // Another site may link to the console, but may not read from it.
         let site = text(HeaderName::from_static("sec-fetch-site"));
         let opens = text(HeaderName::from_static("sec-fetch-mode")) == Some("navigate") && !changes;
         match site {
@@ -167,17 +175,18 @@ impl Access {
         }
     }
 
-    /// Addresses are always right: a page from elsewhere has a name.
+    /// Returns whether the console may be reached under this host name. IP addresses are always allowed,
+    /// because DNS rebinding needs a name.
     fn is_named(&self, name: &str) -> bool {
         let address = name.trim_start_matches('[').trim_end_matches(']');
         address.parse::<IpAddr>().is_ok() || self.names.iter().any(|own| own.eq_ignore_ascii_case(name))
     }
 
-    /// Who asks; `None`: nobody who is known.
+    /// Authenticates a request. Returns `None` if the user is unknown.
     pub async fn visitor(&self, headers: &HeaderMap, from: IpAddr) -> Option<Visitor> {
         let by_proxy = self.named_by_proxy(headers).await;
         let authorization = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
-        // A proxy that asks for passwords itself passes them on: they are its own, and wrong here.
+        // A proxy with its own password prompt forwards those credentials, which are not valid here.
         if let Some(credentials) = authorization.filter(|_| by_proxy.is_none()) {
             let name = self.proven(credentials, from).await?;
             return Some(Visitor { role: self.role(&name)?, name, proved: true, session: None });
@@ -192,13 +201,14 @@ impl Access {
         Some(Visitor { role: self.role(&name)?, name, proved: false, session })
     }
 
-    /// Whether somebody who was let in still would be: an account may have gone since, or have another password.
+    /// Returns whether a user is still authenticated. The account may have been removed, or its password
+    /// changed.
     pub fn is_let_in(&self, visitor: &Visitor) -> bool {
         let same = |session: &Session| session.mark == self.mark(&session.name);
         self.role(&visitor.name).is_some() && visitor.session.as_ref().is_none_or(same)
     }
 
-    /// Whether a visitor may do what takes this role, and it is really them who want it.
+    /// Checks that the user has at least this role and, for a change, that the request is not forged.
     pub fn may(
         &self,
         visitor: &Visitor,
@@ -215,14 +225,15 @@ impl Access {
         let token = headers.get(TOKEN).and_then(|value| value.to_str().ok()).unwrap_or_default();
         let shown = visitor.session.as_ref().is_some_and(|session| same(&session.token, token));
         if changes && !visitor.proved && !shown {
-            let problem = Problem::new(77, "cannot do that: the page does not belong to this session")
+            let problem = Problem::new(77, "cannot do that: the page was loaded in an earlier session")
                 .hint("reload the page");
             return Err(refused(StatusCode::FORBIDDEN, problem));
         }
         Ok(())
     }
 
-    /// The session of the page, begun if need be; with it the header that sets its cookie, if it is new.
+    /// Returns the user's session, and creates one if necessary. For a new session, also returns the
+    /// `Set-Cookie` value.
     pub fn page(&self, visitor: &Visitor) -> (Session, Option<String>) {
         match &visitor.session {
             Some(session) => (session.clone(), None),
@@ -233,7 +244,7 @@ impl Access {
         }
     }
 
-    /// Logs in; gives the header that sets the cookie.
+    /// Checks the credentials and starts a session. Returns the `Set-Cookie` value.
     pub async fn log_in(&self, login: Login, from: IpAddr) -> Result<String, Refusal> {
         let known = match (&self.entry, login) {
             (Entry::Link { key, name }, Login::Key { key: shown }) if same(key, &shown) => Some(name.clone()),
@@ -256,7 +267,7 @@ impl Access {
         }
     }
 
-    /// Logs out; gives the header that removes the cookie.
+    /// Ends the session. Returns the `Set-Cookie` value that removes the cookie.
     pub fn log_out(&self, headers: &HeaderMap) -> String {
         if let Some(cookie) = self.cookie_of(headers) {
             self.sessions.end(cookie);
@@ -282,7 +293,8 @@ impl Access {
         }
     }
 
-    /// Ends the sessions of an account when its password is another one.
+    /// Returns a value that changes with the account's password, so that a new password ends existing
+    /// sessions.
     fn mark(&self, name: &str) -> Option<String> {
         match &self.entry {
             Entry::Link { .. } => None,
@@ -292,14 +304,14 @@ impl Access {
 
     async fn named_by_proxy(&self, headers: &HeaderMap) -> Option<String> {
         let proxy = self.proxy.as_ref()?;
-        // A name may have other letters than those of ASCII.
+        // User names may contain non-ASCII letters.
         let text = |name: &HeaderName| str::from_utf8(headers.get(name)?.as_bytes()).ok();
         let shown = text(&HeaderName::from_static(SECRET))?;
         let name = text(&proxy.header).filter(|name| !name.is_empty())?;
         same(&proxy.secret.fresh().await, shown).then(|| name.to_owned())
     }
 
-    /// Whose name and password, or key, an `Authorization` header has.
+    /// Verifies the password or link key in an `Authorization` header, and returns the user name.
     async fn proven(&self, credentials: &str, from: IpAddr) -> Option<String> {
         let (scheme, rest) = credentials.split_once(' ')?;
         match &self.entry {
@@ -322,12 +334,12 @@ impl Access {
     }
 }
 
-/// The key of a link, for one run of the console.
+/// Generates the key for the login link. It is valid for one run of the console.
 pub fn new_key() -> String {
     secret()
 }
 
-/// The host of a `Host` header, without its port.
+/// Returns the host of a `Host` header, without the port.
 fn name_of(host: &str) -> &str {
     match host.rfind(':') {
         Some(at) if !host[at..].contains(']') => &host[..at],
@@ -364,7 +376,7 @@ mod tests {
         let ana = access.visitor(&headers, HERE).await.expect("she has logged in");
         assert!(access.is_let_in(&ana));
         accounts::add(&file, "ana", Role::Operator, Some("two")).unwrap();
-        assert!(!access.is_let_in(&ana), "what she follows ends");
+        assert!(!access.is_let_in(&ana), "her live updates must end");
         assert!(access.visitor(&headers, HERE).await.is_none());
     }
 

@@ -1,4 +1,4 @@
-//! Who may log in: a file with a name, a role and a hashed password on each line.
+//! The accounts of the web console: a file with a name, a role and a password hash on each line.
 //!
 //! ```text
 //! # NAME ROLE PASSWORD
@@ -6,8 +6,8 @@
 //! carl admin    -
 //! ```
 //!
-//! `-` is no password: such a person is let in by a proxy only. The file is read again when it has changed; if it is wrong
-//! then, the the previous accounts remain in effect.
+//! `-` means no password, so that user can only log in through a proxy. The file is reread when it changes.
+//! If it is invalid then, the previous accounts remain in effect.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -24,24 +24,24 @@ use crate::diagnostic::encoding;
 use crate::report::say;
 use crate::settings::file;
 
-/// What a person may do. Each may do what those before it may.
+/// What a user may do. Each role includes the permissions of those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
-    /// Look at everything.
+    /// May view everything.
     Viewer,
-    /// Start, stop, restart, hold and release; move groups and drain nodes.
+    /// May also start, stop, restart, hold and release services, move failover groups and drain nodes.
     Operator,
-    /// Apply changed tree files; set the cluster to maintenance.
+    /// May also apply tree files and switch cluster maintenance mode.
     Admin,
 }
 
 impl Role {
-    /// All, as they are written.
+    /// All roles with their names.
     pub const ALL: [(&'static str, Role); 3] =
         [("viewer", Role::Viewer), ("operator", Role::Operator), ("admin", Role::Admin)];
 
-    /// A role by its name.
+    /// Parses the name of a role.
     pub fn read(text: &str) -> Result<Role, String> {
         let found = Role::ALL.into_iter().find(|(name, _)| *name == text);
         found.map(|(_, role)| role).ok_or_else(|| {
@@ -51,7 +51,7 @@ impl Role {
         })
     }
 
-    /// As it is written.
+    /// Returns the name of the role.
     pub fn name(self) -> &'static str {
         match self {
             Role::Viewer => "viewer",
@@ -61,7 +61,7 @@ impl Role {
     }
 }
 
-/// Why accounts cannot be used: `cannot …`, a line for each fault of the file.
+/// An error in reading or changing the accounts. It has one line for each error in the file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct AccountsError(String);
@@ -71,20 +71,21 @@ pub struct AccountsError(String);
 struct Account {
     name: String,
     role: Role,
-    /// `None`: let in by a proxy only.
+    /// The password hash, or `None` if the user can only log in through a proxy.
     hash: Option<String>,
 }
 
-/// A file of accounts, as it was last read.
+/// The accounts file, with a cache of its contents.
 #[derive(Debug)]
 pub struct Accounts {
     file: PathBuf,
-    /// Without a stamp the file was not there, or could not be looked at.
+    /// The version of the file that was read last, and the accounts in effect. The version is `None` if the
+    /// file was missing or inaccessible.
     known: Mutex<(Option<Stamp>, Arc<Vec<Account>>)>,
 }
 
-/// Tells one version of a file from the next: number, size, last change. That of the inode, for a file that was put back with
-/// its old time, or that can be read from now on.
+/// Identifies a version of a file by inode, size and ctime. Unlike mtime, ctime also changes when a file is
+/// restored with its old time or becomes readable.
 type Stamp = (u64, u64, i64, i64);
 
 fn stamp(file: &Path) -> io::Result<Stamp> {
@@ -93,7 +94,7 @@ fn stamp(file: &Path) -> io::Result<Stamp> {
 }
 
 impl Accounts {
-    /// Reads a file.
+    /// Reads the accounts file.
     pub fn open(file: &Path) -> Result<Accounts, AccountsError> {
         let stamp = stamp(file).map_err(|error| unreadable(file, &error))?;
         let accounts = Arc::new(load(file)?);
@@ -101,7 +102,7 @@ impl Accounts {
         Ok(Accounts { file: file.to_owned(), known: Mutex::new((Some(stamp), accounts)) })
     }
 
-    /// The accounts as the file has them now.
+    /// Returns the current accounts, after rereading the file if it has changed.
     fn now(&self) -> Arc<Vec<Account>> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         let stamp = stamp(&self.file).ok();
@@ -118,17 +119,18 @@ impl Accounts {
         known.1.clone()
     }
 
-    /// What this person may do; `None`: there is no such account.
+    /// Returns the user's role, or `None` if there is no such account.
     pub fn role(&self, name: &str) -> Option<Role> {
         self.now().iter().find(|account| account.name == name).map(|account| account.role)
     }
 
-    /// Another one with each password of this account; `None`: it has none.
+    /// Returns a value that changes whenever the account's password does, or `None` if it has no password.
     pub fn mark(&self, name: &str) -> Option<String> {
         self.now().iter().find(|account| account.name == name).and_then(|account| account.hash.clone())
     }
 
-    /// Whether the password is that of this account. Takes its time, the same whether the account is there or not.
+    /// Returns whether the password is correct. This is slow, and takes equally long if the account does not
+    /// exist.
     pub fn verify(&self, name: &str, password: &str) -> bool {
         let accounts = self.now();
         let hash = accounts.iter().find(|account| account.name == name).and_then(|a| a.hash.as_deref());
@@ -143,7 +145,8 @@ impl Accounts {
     }
 }
 
-/// The usual file: root's is the site's.
+/// Returns the default path of the accounts file: under `/etc` for root, and in the user's configuration
+/// directory otherwise.
 pub fn usual() -> PathBuf {
     let own = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|dir| dir.is_absolute());
     let home = || own("HOME").map(|home| home.join(".config"));
@@ -155,7 +158,8 @@ pub fn usual() -> PathBuf {
     .join("woodward/web-accounts")
 }
 
-/// Adds an account, or changes the one of this name. Without a password only a proxy lets that person in.
+/// Adds an account, or replaces the one with this name. Without a password, the user can only log in through
+/// a proxy.
 pub fn add(file: &Path, name: &str, role: Role, password: Option<&str>) -> Result<(), AccountsError> {
     if let Some(why) = wrong_name(name) {
         return Err(AccountsError(format!("cannot add an account: {why}")));
@@ -174,20 +178,22 @@ pub(crate) fn list(file: &Path) -> Result<Vec<(String, Role, bool)>, AccountsErr
     Ok(load(file)?.into_iter().map(|account| (account.name, account.role, account.hash.is_some())).collect())
 }
 
-/// Removes an account; false: there was none.
+/// Removes an account. Returns `false` if it did not exist.
 pub fn remove(file: &Path, name: &str) -> Result<bool, AccountsError> {
     change(file, name, None)
 }
 
-/// Writes the file anew with another line for `name`; all others stay as they are. Says whether there was one.
+/// Replaces, adds or removes the line for `name`, and leaves the other lines unchanged. Returns whether the
+/// account existed.
 fn change(file: &Path, name: &str, line: Option<&str>) -> Result<bool, AccountsError> {
-    // A link stays one: what it leads to is written anew.
+    // Rewrite the target of a symbolic link, so that the link is preserved.
     let file = &fs::canonicalize(file).unwrap_or_else(|_| file.to_owned());
     let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     if line.is_some() {
         fs::create_dir_all(directory).map_err(|error| unwritable(file, &error))?;
     }
-    // Of two who change accounts at the same time one waits. A file server may have no locks.
+    // Lock the directory to serialize concurrent changes. Errors are ignored, because a network file system
+    // may not support locks.
     let _turn = File::open(directory).and_then(|turn| turn.lock().map(|()| turn));
     let text = match file::text(file) {
         Ok(text) => text,
@@ -208,20 +214,20 @@ fn change(file: &Path, name: &str, line: Option<&str>) -> Result<bool, AccountsE
     Ok(at.is_some())
 }
 
-/// Whole or not at all. A new file is for its owner only; one that is there may be for others to read, such as the user that
-/// the console runs as.
+/// Replaces the file atomically. A new file is readable only by its owner. An existing file keeps its
+/// permissions, because the console may run as another user.
 fn write(file: &Path, text: &[u8]) -> io::Result<()> {
     let new = file.with_file_name(format!(".{}.new", file.file_name().unwrap_or_default().to_string_lossy()));
     let _ = fs::remove_file(&new);
     let written = write_new(&new, file, text).and_then(|()| fs::rename(&new, file));
     if written.is_err() {
-        // Half of it would only fill a full disk further.
+        // A partial file would only waste space on a full disk.
         let _ = fs::remove_file(&new);
     }
     written
 }
 
-/// For those who may read `like`.
+/// Creates `new` with the owner and permissions of `like`, if that exists.
 fn write_new(new: &Path, like: &Path, text: &[u8]) -> io::Result<()> {
     let mut out = File::options().write(true).create_new(true).mode(0o600).open(new)?;
     if let Ok(old) = fs::metadata(like)
@@ -242,7 +248,8 @@ fn load(file: &Path) -> Result<Vec<Account>, AccountsError> {
     read(&text).map_err(|faults| wrong(file, &faults))
 }
 
-/// An editor on a full disk leaves an empty file: everybody is logged out then, and is told of a wrong password.
+/// Warns if there are no accounts, as after an editor emptied the file on a full disk. Users would otherwise
+/// only see "wrong name or password".
 fn warn_if_none(file: &Path, accounts: &[Account]) {
     if accounts.is_empty() {
         let hint = "woodward web --add-user NAME --role admin";
@@ -266,7 +273,7 @@ fn wrong(file: &Path, faults: &[(usize, String)]) -> AccountsError {
     AccountsError(text)
 }
 
-/// All accounts, or everything that is wrong with their lines.
+/// Parses the file. Returns all accounts, or all errors with their line numbers.
 fn read(text: &str) -> Result<Vec<Account>, Vec<(usize, String)>> {
     let (mut accounts, mut faults) = (Vec::<Account>::new(), Vec::new());
     for (at, line) in text.lines().enumerate() {
@@ -302,7 +309,8 @@ fn account(words: &[&str]) -> Result<Account, String> {
     Ok(Account { name: (*name).to_owned(), role, hash: hash.map(str::to_owned) })
 }
 
-/// What is wrong with a name: it stands in records and in headers.
+/// Returns why a user name is invalid, if it is. Names are restricted because they appear in events and HTTP
+/// headers.
 fn wrong_name(name: &str) -> Option<String> {
     let allowed = |c: char| c.is_alphanumeric() || "._@-".contains(c);
     let good = !name.is_empty() && name.len() <= 64 && name.chars().all(allowed);
@@ -328,7 +336,7 @@ mod tests {
         assert!(!accounts.verify("ana", "secret"));
         assert!(!accounts.verify("carl", "-") && !accounts.verify("nobody", ""));
         assert_eq!((accounts.role("ana"), accounts.role("nobody")), (Some(Role::Operator), None));
-        // What changes in the file holds at once.
+        // Changes to the file take effect immediately.
         add(&file, "ana", Role::Viewer, Some("another")).unwrap();
         assert_eq!(
             (accounts.role("ana"), accounts.verify("ana", "secret word")),
@@ -376,7 +384,7 @@ mod tests {
     #[test]
     fn a_change_that_cannot_be_written_leaves_nothing_behind() {
         let dir = tempfile::tempdir().unwrap();
-        // What cannot be replaced by a file.
+        // A directory cannot be replaced by a file.
         let full = dir.path().join("accounts");
         fs::create_dir(&full).unwrap();
         assert!(write(&full, b"ana viewer -\n").is_err());
@@ -390,7 +398,7 @@ mod tests {
         fs::write(&file, "ana viewer -\n").unwrap();
         let time = fs::metadata(&file).unwrap().modified().unwrap();
         let accounts = Accounts::open(&file).unwrap();
-        // Longer than a tick of the clock that files have.
+        // Wait until the file system's clock has advanced.
         while fs::write(dir.path().join("other"), "").is_ok()
             && fs::metadata(dir.path().join("other")).unwrap().modified().unwrap() == time
         {}

@@ -1,7 +1,8 @@
-//! How fast passwords can be tried.
+//! Throttles login attempts.
 //!
-//! Looking at one takes memory and time, so few are looked at at once. After a wrong one the same name from the same address
-//! waits, whether the one who tried is still there or not; nobody else does.
+//! Verifying a password takes memory and time, so only two are verified at once. After a wrong password,
+//! further attempts with the same name from the same address wait, even if the first client has disconnected.
+//! Other users are not delayed.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -12,13 +13,13 @@ use tokio::sync::{Mutex as Turn, Semaphore};
 
 use crate::report::say;
 
-/// After a wrong password.
+/// The delay after a wrong password.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Those who try: one at a time of each name and address.
+/// One lock for each pair of name and address, so that its attempts run one at a time.
 type Turns = HashMap<(String, IpAddr), Arc<Turn<()>>>;
 
-/// Attempts to log in.
+/// The throttle for login attempts.
 #[derive(Clone, Debug)]
 pub struct Attempts {
     places: Arc<Semaphore>,
@@ -32,7 +33,7 @@ impl Default for Attempts {
 }
 
 impl Attempts {
-    /// Whether `check` says that it is right, which may take its time.
+    /// Runs the slow password `check` under the throttle, and returns its result.
     pub async fn check(
         &self,
         name: &str,
@@ -42,15 +43,16 @@ impl Attempts {
         let own = (name.to_owned(), from);
         let turn = self.turns().entry(own).or_default().clone();
         let waits = Waits(self.turns.clone());
-        // Whoever hangs up while others are looked at is not looked at.
+        // If the client disconnects while it waits here, its password is never verified.
         let guard = turn.lock_owned().await;
         let place = self.places.clone().acquire_owned().await;
-        // A task of its own: whoever hangs up now does not get around the pause.
+        // Use a separate task, so that a client cannot skip the delay by disconnecting.
         let attempt = tokio::spawn(async move {
             let is_right = tokio::task::spawn_blocking(check).await.unwrap_or(false);
             drop(place);
             if !is_right {
-                // For those who count such lines. Without the name: it may be a password typed too early.
+                // This line is for tools that count failed logins. It omits the name, which may be a password
+                // typed into the wrong field.
                 say(format_args!("wrong name or password from {from}"));
                 tokio::time::sleep(PAUSE).await;
             }
@@ -66,7 +68,7 @@ impl Attempts {
     }
 }
 
-/// One who tries. With the last of a name and address their turn goes.
+/// Removes unused client locks when an attempt is over.
 struct Waits(Arc<Mutex<Turns>>);
 
 impl Drop for Waits {

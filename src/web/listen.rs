@@ -1,7 +1,7 @@
-//! Connections from browsers: plain, or with TLS if the site has a certificate.
+//! Accepts connections from browsers, with TLS if a certificate is configured.
 //!
-//! Each has a task of its own until its handshake is done, so that one that says nothing keeps nobody waiting. Each is shown the
-//! certificate that the site has now: it is renewed every few weeks.
+//! Each TLS handshake runs in its own task, so that a silent client does not delay others. Each handshake
+//! uses the current certificate file, because certificates are renewed every few weeks.
 
 use std::io;
 use std::net::SocketAddr;
@@ -17,16 +17,16 @@ use tokio::sync::mpsc;
 
 use crate::report::{Code, Failure};
 
-/// A handshake takes no longer.
+/// The time limit for a TLS handshake.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// After a connection that could not be accepted: no descriptors are left.
+/// The delay after a failed `accept`, which usually means that no file descriptors are left.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// One connection.
+/// A connection, with or without TLS.
 pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
-/// Where it comes from.
+/// The address of a client.
 #[derive(Clone, Copy, Debug)]
 pub struct Peer(pub SocketAddr);
 
@@ -36,23 +36,23 @@ impl Connected<IncomingStream<'_, Connections>> for Peer {
     }
 }
 
-/// Connections that are ready to be served.
+/// A listener that yields connections once their TLS handshake, if any, is complete.
 pub struct Connections {
     own: SocketAddr,
     ready: mpsc::Receiver<(Box<dyn Stream>, SocketAddr)>,
 }
 
-/// The certificate of a site and its key.
+/// The paths of a TLS certificate and its private key.
 #[derive(Clone, Debug)]
 pub struct Certificate {
-    /// PEM, with those behind it.
+    /// The PEM file with the certificate, followed by its chain.
     pub certificate: PathBuf,
-    /// PEM.
+    /// The PEM file with the private key.
     pub key: PathBuf,
 }
 
 impl Connections {
-    /// Listens there.
+    /// Starts listening on this address.
     pub async fn open(listen: SocketAddr, certificate: Option<&Certificate>) -> Result<Connections, Failure> {
         let tls = certificate.map(tls::Tls::open).transpose().map_err(|error| {
             Failure::new(Code::Failed, error)
@@ -60,7 +60,7 @@ impl Connections {
         })?;
         let cannot = |error: io::Error| {
             Failure::new(Code::Failed, format!("cannot listen on {listen}: {error}"))
-                .hint("woodward web --listen 127.0.0.1:0")
+                .hint("choose another address; `woodward web --listen 127.0.0.1:0` picks a free port")
         };
         let listener = TcpListener::bind(listen).await.map_err(cannot)?;
         let own = listener.local_addr().map_err(cannot)?;
@@ -69,7 +69,7 @@ impl Connections {
         Ok(Connections { own, ready })
     }
 
-    /// Where it listens.
+    /// Returns the address that the listener is bound to.
     pub fn address(&self) -> SocketAddr {
         self.own
     }
@@ -86,7 +86,7 @@ async fn accept(
             continue;
         };
         let _ = stream.set_nodelay(true);
-        // A browser whose machine fell asleep never says that it is gone, and would keep its descriptor for ever.
+        // Without keepalive, the connection of a suspended laptop would hold its descriptor forever.
         let _ = setsockopt(&stream, sockopt::KeepAlive, &true);
         let (tls, ready) = (tls.clone(), ready.clone());
         tokio::spawn(async move {
@@ -94,7 +94,7 @@ async fn accept(
                 None => Box::new(stream),
                 Some(tls) => match tokio::time::timeout(TIMEOUT, tls.accept(stream)).await {
                     Ok(Ok(stream)) => stream,
-                    // Whoever speaks no TLS gets no answer.
+                    // A client whose handshake fails or times out gets no response.
                     Ok(Err(_)) | Err(_) => return,
                 },
             };
@@ -110,7 +110,7 @@ impl Listener for Connections {
     async fn accept(&mut self) -> (Self::Io, Self::Addr) {
         match self.ready.recv().await {
             Some(next) => next,
-            // The task that accepts has no end of its own.
+            // The accept task never exits by itself.
             None => std::future::pending().await,
         }
     }
@@ -133,7 +133,7 @@ mod tls {
     use crate::store::renewed::Renewed;
     use crate::store::tls::real::{certificates, private_key};
 
-    /// Speaks TLS 1.2 and 1.3 with the site's certificate.
+    /// Accepts TLS 1.2 and 1.3 connections with the configured certificate.
     #[derive(Clone)]
     pub(super) struct Tls(Arc<Renewed<TlsAcceptor>>);
 
@@ -163,7 +163,7 @@ mod tls {
 mod tls {
     use super::{Certificate, Stream, TcpStream, io};
 
-    /// There is none in this build.
+    /// A placeholder for builds without TLS support.
     #[derive(Clone)]
     pub(super) enum Tls {}
 

@@ -1,14 +1,15 @@
-//! The web console and the metrics: clients of the daemons of this host, which themselves serve no network port.
+//! The web console and the metrics. Both are clients of this host's daemons, which do not listen on any
+//! network port themselves.
 //!
 //! ```text
-//! browser ──► listen ──► access ──┬──► page     files that are in the program
-//!             (TLS)     (who, and │──► live     what is so, as it changes ◄── facts ── daemons' sockets
-//!                        whether) │──► relay    questions and verbs ──► the daemon that is meant
+//! browser ──► listen ──► access ──┬──► page     static files built into the program
+//!             (TLS)      (login,  │──► live     live status ◄── events ── daemons' sockets
+//!                         roles)  │──► relay    queries and commands ──► the right daemon
 //! Prometheus ──────────────────►  └──► metrics  OpenMetrics
 //! ```
 //!
-//! The console decides nothing: what it shows is what daemons say, and what it changes it asks them for, in the name of who
-//! wants it. [`metrics`] is also what `woodward metrics` prints.
+//! The console makes no decisions. It shows what the daemons report, and forwards commands to them in the
+//! name of the logged-in user. [`metrics`] also produces the output of `woodward metrics`.
 
 #[cfg(feature = "web")]
 pub(crate) mod absent;
@@ -39,7 +40,8 @@ mod sessions;
 use crate::control::message::Problem;
 use crate::report::Code;
 
-/// Whether a daemon has answered, and only does not have what was asked for: an earlier release, or the small build.
+/// Returns whether the daemon answered but does not support the request, as an earlier release or the small
+/// build may not.
 fn is_refusal(problem: &Problem) -> bool {
     let unheard = [Code::NoDaemon, Code::TryAgain, Code::NotPermitted];
     unheard.iter().all(|code| code.number() != problem.code)

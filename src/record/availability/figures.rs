@@ -1,11 +1,11 @@
-//! Time lines summed up.
+//! Sums timelines into availability figures.
 
 use std::collections::BTreeMap;
 
 use super::timeline::{Cause, Condition, Span};
 use super::{Figures, GOALS, Share};
 
-/// The sums over one time.
+/// Sums the spans between `since` and `until`.
 pub(super) fn over(path: &str, spans: &[Span], since: u64, until: u64) -> Figures {
     let mut sums = Figures { path: path.to_owned(), ..Figures::default() };
     let (mut repaired, mut repair_ms) = (0u64, 0u64);
@@ -44,11 +44,12 @@ pub(super) fn over(path: &str, spans: &[Span], since: u64, until: u64) -> Figure
     sums
 }
 
-/// The highest goal that `ratio` meets.
+/// Returns the highest target that `ratio` meets.
 pub(super) fn met(ratio: f64) -> Option<u32> {
     GOALS.into_iter().rfind(|goal| ratio >= f64::from(*goal) / 100_000.0)
 }
 
+/// Maps the path and text of a cause to its count and total milliseconds.
 type Shares<'a> = BTreeMap<(&'a str, &'a str), (u32, u64)>;
 
 fn share<'a>(shares: &mut Shares<'a>, cause: &'a Cause, ms: u64) {
@@ -69,10 +70,10 @@ fn ranked(shares: Shares<'_>) -> Vec<Share> {
     ranked
 }
 
-/// The time line of a supervisor: at each moment as the worst of its children, with the cause of the one that was so
-/// first.
+/// Merges the timelines of children into that of their supervisor. At each moment it has the worst state
+/// among them, with the cause of the child that entered that state first.
 pub(super) fn together<'a>(children: impl Iterator<Item = &'a [Span]>) -> Vec<Span> {
-    // A child leaves one condition and enters another in one step.
+    // In each step, one child leaves a span and enters the next.
     let mut steps: Vec<(u64, Option<&Span>, Option<&Span>)> = Vec::new();
     for spans in children {
         let mut before = None;

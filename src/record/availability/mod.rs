@@ -1,15 +1,21 @@
-//! Availability: facts in, figures out.
+//! Computes availability figures from events.
 //!
-//! Rules, each with its test. Time is *up*, *down*, *planned*, *unknown*, or not counted at all (before a child was first
-//! mentioned, and after it has left the plan). Down is what a fault caused, from the end of the process (or from the
-//! moment woodward asked it to stop because of a sibling's fault) to the next *ready*. Planned is what somebody wanted: a
-//! stop, restart or hold by a person, a changed plan, an ordered stop of the tree, the host being down. Unknown is when
-//! nobody looked and it cannot be told afterwards. The ratio is up ÷ (up + down): planned and unknown time is counted
-//! apart and never improves it.
+//! Each moment in the life of a child falls into one of these categories:
 //!
-//! A supervisor, and so a tree, is up while every child below it that is planned is up or done; else it is what the
-//! worst of them is: down, unknown, planned. An interruption is one unbroken time of being down, with the cause that it
-//! began with.
+//! * *Up*: it is ready, or has completed.
+//! * *Down*: a fault interrupted it. This lasts from the exit of the process, or from the stop request if a
+//!   sibling's fault caused the restart, until it is ready again.
+//! * *Planned*: it is not up on purpose. This covers manual stops, restarts and holds, applies, an orderly
+//!   stop of the tree, and host downtime.
+//! * *Unknown*: no daemon was watching, and the state cannot be reconstructed.
+//! * Not counted: the time before its first event, and after it was removed from the tree.
+//!
+//! The ratio is up ÷ (up + down). Planned and unknown time is reported separately and never improves the
+//! ratio.
+//!
+//! A supervisor, and thus a tree, is up while all its current children are up. Otherwise it has the state of
+//! its worst child, in the order down, unknown, planned. An interruption is one continuous period of being
+//! down, and is attributed to the cause that began it.
 
 mod figures;
 #[cfg(test)]
@@ -25,114 +31,115 @@ use super::fact::FactLine;
 use super::format::{is_within, parent};
 use timeline::{Span, Timelines};
 
-/// The times that goals are looked at over: name and length in ms.
+/// The windows over which availability targets are evaluated, as a name and a length in milliseconds.
 const WINDOWS: [(&str, u64); 3] = [("day", 86_400_000), ("week", 7 * 86_400_000), ("month", 30 * 86_400_000)];
-/// The goals, in thousandths of a percent.
+/// The availability targets, in thousandths of a percent.
 const GOALS: [u32; 4] = [99_000, 99_900, 99_990, 99_999];
 
-/// What is known and asked.
+/// An availability query, together with the events to answer it from.
 #[derive(Clone, Copy, Debug)]
 pub struct Asked<'a> {
-    /// Facts, oldest first, of one daemon after the other.
+    /// The events of successive daemons, oldest first.
     pub facts: &'a [FactLine],
-    /// A child or supervisor and all below it; `""`: everything.
+    /// The child or supervisor to report on, including its descendants. An empty path selects everything.
     pub path: &'a str,
-    /// Nothing before that is counted: milliseconds since 1970, UTC.
+    /// The start of the period, in milliseconds since 1970 (UTC).
     pub since: Option<u64>,
-    /// Until then.
+    /// The end of the period.
     pub now: u64,
-    /// A daemon runs; otherwise nothing is known after the last fact.
+    /// Whether a daemon is running. If not, the time after the last event is unknown.
     pub live: bool,
 }
 
-/// The figures of some paths over one time.
+/// The availability of a set of paths over one period.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Availability {
-    /// Begin of the records: milliseconds since 1970, UTC.
+    /// The time of the first recorded event, in milliseconds since 1970 (UTC).
     pub records_since: u64,
-    /// Begin of the time that is counted.
+    /// The start of the period.
     pub since: u64,
-    /// Its end.
+    /// The end of the period.
     pub until: u64,
-    /// Supervisors before their children.
+    /// One row per path. Supervisors precede their children.
     pub rows: Vec<Figures>,
 }
 
-/// The figures of one path.
+/// The availability figures of one path.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Figures {
-    /// Path of the child.
+    /// The path of the child.
     pub path: String,
-    /// It has children.
+    /// Whether the path is a supervisor.
     pub supervisor: bool,
-    /// Milliseconds up, or done.
+    /// The milliseconds spent up or completed.
     pub up_ms: u64,
-    /// Milliseconds down by a fault.
+    /// The milliseconds spent down because of a fault.
     pub down_ms: u64,
-    /// Milliseconds not up because somebody wanted that.
+    /// The milliseconds of planned downtime.
     pub planned_ms: u64,
-    /// Milliseconds of which nobody knows.
+    /// The milliseconds in which the state is unknown.
     pub unknown_ms: u64,
-    /// Up ÷ (up + down), from 0 to 1; `None`: neither.
+    /// Up ÷ (up + down), from 0 to 1, or `None` if both are zero.
     pub ratio: Option<f64>,
-    /// Times of being down.
+    /// How often it went down.
     pub interruptions: u32,
-    /// Mean time from an interruption to being up again, ms, of those that are over.
+    /// The mean time to recovery in milliseconds, over the interruptions that have ended.
     pub mttr_ms: Option<u64>,
-    /// Mean time up between failures, ms: time up ÷ interruptions.
+    /// The mean time between failures in milliseconds: uptime ÷ interruptions.
     pub mtbf_ms: Option<u64>,
-    /// Why it was down, most often first.
+    /// The causes of unplanned downtime, most frequent first.
     pub causes: Vec<Share>,
-    /// Why it was not up on purpose, most often first.
+    /// The causes of planned downtime, most frequent first.
     pub planned: Vec<Share>,
-    /// Over the last day, week and month.
+    /// The targets that were met over the last day, week and month.
     pub goals: Vec<Goal>,
 }
 
-/// A time during which one path was in one condition.
+/// A period during which one path was in one availability state.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Stretch {
-    /// Milliseconds since 1970, UTC.
+    /// The start, in milliseconds since 1970 (UTC).
     pub from: u64,
-    /// The first moment after it.
+    /// The end (exclusive).
     pub until: u64,
-    /// `up`, `down`, `planned`, `unknown`, `absent`.
+    /// One of `up`, `down`, `planned`, `unknown` and `absent`.
     pub condition: String,
-    /// With whom it began that it was not up; empty: with nobody of the tree.
+    /// The path at which the downtime originated. It is empty if the cause is outside the tree.
     pub path: String,
-    /// Why, in one clause.
+    /// The cause, in one clause.
     pub text: String,
 }
 
-/// One cause and what it did.
+/// One cause of downtime and its total effect.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Share {
-    /// With whom it began; empty: with nobody of the tree.
+    /// The path at which the downtime originated. It is empty if the cause is outside the tree.
     pub path: String,
-    /// One clause.
+    /// The cause, in one clause.
     pub text: String,
-    /// How often.
+    /// How often the cause occurred.
     pub times: u32,
-    /// Milliseconds, all times together.
+    /// The total downtime from this cause, in milliseconds.
     pub ms: u64,
 }
 
-/// What was met over one window.
+/// The availability over one window, and the target that it meets.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Goal {
-    /// `day`, `week`, `month`.
+    /// One of `day`, `week` and `month`.
     pub window: String,
-    /// How much of it there are records of, ms.
+    /// The milliseconds of the window that the history covers.
     pub recorded_ms: u64,
-    /// The whole of it, ms.
+    /// The length of the window in milliseconds.
     pub of_ms: u64,
-    /// Up ÷ (up + down) in it.
+    /// Up ÷ (up + down) within the window.
     pub ratio: Option<f64>,
-    /// The highest of 99, 99.9, 99.99 and 99.999 percent that was met, in thousandths of a percent; `None`: not even 99.
+    /// The highest of 99, 99.9, 99.99 and 99.999 percent that was met, in thousandths of a percent. It is
+    /// `None` below 99 percent.
     pub met: Option<u32>,
 }
 
-/// Computes the figures.
+/// Computes the availability figures for a query.
 pub fn availability(asked: &Asked<'_>) -> Availability {
     let begin = asked.facts.first().map_or(asked.now, |fact| fact.at.min(asked.now));
     let lines = timeline::read(asked.facts, asked.now, asked.live);
@@ -148,7 +155,7 @@ pub fn availability(asked: &Asked<'_>) -> Availability {
     Availability { records_since: begin, since, until: asked.now, rows }
 }
 
-/// The conditions of the one path that is asked for, one after the other.
+/// Returns the successive availability states of the queried path.
 pub fn stretches(asked: &Asked<'_>) -> Vec<Stretch> {
     let lines = timeline::read(asked.facts, asked.now, asked.live);
     let since = asked.since.unwrap_or(0);
@@ -164,7 +171,7 @@ pub fn stretches(asked: &Asked<'_>) -> Vec<Stretch> {
     counted.map(stretch).collect()
 }
 
-/// The time line of a child, or of all below a supervisor together.
+/// Returns the timeline of a service, or the merged timeline of all services below a supervisor.
 fn spans<'l>(lines: &'l Timelines, path: &str) -> Cow<'l, [Span]> {
     match lines.spans.get(path) {
         Some(spans) => Cow::Borrowed(spans),
@@ -190,7 +197,7 @@ fn of(path: &str, supervisor: bool, spans: &[Span], since: u64, begin: u64, now:
     Figures { supervisor, goals: goals.collect(), ..figures::over(path, spans, since, now) }
 }
 
-/// Supervisors before their children, otherwise in order of first mention.
+/// Returns all paths, with supervisors before their children and otherwise in order of first appearance.
 fn sorted(lines: &Timelines) -> Vec<&str> {
     let known: HashSet<&str> = lines.order.iter().map(String::as_str).collect();
     let mut children: HashMap<&str, Vec<&str>> = HashMap::new();

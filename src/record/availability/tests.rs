@@ -1,9 +1,9 @@
-//! Each rule with the facts that it is about. Times in the tables are seconds.
+//! Tests each availability rule on a table of events. Times in the tables are in seconds.
 
 use super::*;
 use crate::record::fact::FactLine;
 
-/// One fact: second, incident, path, kind, and what else it says.
+/// One event: its time in seconds, incident, path, kind and fields.
 type Row<'a> = (u64, u64, &'a str, &'a str, &'a [(&'a str, &'a str)]);
 
 const NONE: &[(&str, &str)] = &[];
@@ -47,7 +47,7 @@ fn row<'a>(all: &'a Availability, path: &str) -> &'a Figures {
     row.unwrap_or_else(|| panic!("no {path} in {:?}", all.rows))
 }
 
-/// Seconds up, down, planned, unknown.
+/// Asserts the seconds up, down, planned and unknown, and the number of interruptions.
 #[track_caller]
 fn check(all: &Availability, path: &str, expected: [u64; 4], interruptions: u32) {
     let row = row(all, path);
@@ -60,7 +60,7 @@ fn causes(all: &Availability, path: &str) -> Vec<String> {
     shares.map(|share| format!("{} {} {}", share.times, share.path, share.text)).collect()
 }
 
-/// A tree of two that is up from second 10 on, then more.
+/// Returns the events of a tree with two services that is up from second 10, followed by `more`.
 fn two<'a>(more: &[Row<'a>]) -> Vec<Row<'a>> {
     let mut rows: Vec<Row<'a>> = vec![
         (0, 0, "", "daemon_started", &[("boot", "one")]),
@@ -507,7 +507,7 @@ fn goals_are_met_by_the_records_there_are() {
         availability(&Asked { facts: &facts, path: "t/a", since: None, now: 2 * 86_400_000, live: true });
     let goals: Vec<_> =
         all.rows[0].goals.iter().map(|goal| (goal.window.as_str(), goal.recorded_ms, goal.met)).collect();
-    // A minute of a day is 0.07 %, of two days 0.035 %.
+    // One minute is 0.07 % of a day, and 0.035 % of two days.
     let expected = [
         ("day", 86_400_000, Some(99_900)),
         ("week", 172_800_000, Some(99_900)),

@@ -1,16 +1,19 @@
-//! Facts read into time lines: for each child, from when to when it was up, down, down on purpose, or unknown.
+//! Builds a timeline for each service from events: when it was up, down, down on purpose, or unknown.
 //!
 //! ```text
-//!             ready, done, declined                    asked or ended, because of a fault
+//!             ready, done, declined                    stop or exit because of a fault
 //! planned ───────────────────────────► up ───────────────────────────────────────────────► down
 //!    ▲  ▲                              │ ▲                       ready                       │
-//!    │  └─ asked or ended, by a person ┘ └────────────────────────────────────────────────── ┤
-//!    └────────────── stopped or held by a person while it was down ──────────────────────────┘
+//!    │  └─ stopped by an operator ─────┘ └────────────────────────────────────────────────── ┤
+//!    └───────────── stopped or held by an operator while it was down ────────────────────────┘
 //! ```
 //!
-//! What follows from one cause has one incident, so the first fact of an incident says whose fault the rest of it is.
-//! Incidents are numbered anew by a daemon that follows none of the same boot. Between two daemons there is a gap: what is adopted after it was up all
-//! the time; what has to be started again ended in it, nobody saw when, and is down from the second daemon's start.
+//! All consequences of one cause share an incident number, so the first event of an incident decides whether
+//! its downtime is planned. Incident numbers start over in a daemon that has no predecessor in the same boot.
+//!
+//! Between two daemons there is a gap. A service that is adopted after the gap was up throughout. A service
+//! that has to be started again exited at an unknown time, and counts as down from the start of the second
+//! daemon.
 
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
@@ -19,23 +22,23 @@ use super::super::fact::FactLine;
 use super::super::format::{is_within, leaf};
 use super::super::kinds::FactKind;
 
-/// How a child is at a moment.
+/// The availability state of a child at one moment, ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Condition {
-    /// Not there: not planned yet, or no more.
+    /// It is not in the tree yet, or has been removed.
     Absent,
-    /// Up, or its work is done.
+    /// It is up, or has completed.
     Up,
-    /// Not up, and somebody wanted that.
+    /// It is down on purpose.
     Planned,
-    /// Nobody knows.
+    /// No daemon observed it.
     Unknown,
-    /// Not up, and nobody wanted that.
+    /// It is down because of a fault.
     Down,
 }
 
 impl Condition {
-    /// As it is said to others.
+    /// Returns the name that is used in JSON.
     pub(super) fn name(self) -> &'static str {
         match self {
             Condition::Absent => "absent",
@@ -47,36 +50,36 @@ impl Condition {
     }
 }
 
-/// Why it was not up.
+/// The cause of a period of downtime.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(super) struct Cause {
-    /// With whom it began; empty: with nobody.
+    /// The path at which the downtime originated. It is empty if the cause is outside the tree.
     pub(super) path: String,
-    /// In one clause: `killed by SIGKILL`, `stopped by ana`.
+    /// The cause in one clause, such as `killed by SIGKILL` or `stopped by ana`.
     pub(super) text: String,
 }
 
-/// One condition for one time.
+/// A period in one availability state.
 #[derive(Clone, Debug)]
 pub(super) struct Span {
-    /// Milliseconds since 1970, UTC.
+    /// The start, in milliseconds since 1970 (UTC).
     pub(super) from: u64,
-    /// The first moment that is not of it any more.
+    /// The end (exclusive).
     pub(super) until: u64,
     pub(super) condition: Condition,
     pub(super) cause: Rc<Cause>,
 }
 
-/// All time lines.
+/// The timelines of all services.
 pub(super) struct Timelines {
-    /// Paths of supervisors and children in order of first mention.
+    /// The paths of all supervisors and services, in order of first appearance.
     pub(super) order: Vec<String>,
-    /// Spans of each child that is no supervisor, without holes from its first to the end.
+    /// The spans of each service. They have no gaps from the first span onwards.
     pub(super) spans: HashMap<String, Vec<Span>>,
 }
 
-/// Reads `facts`, oldest first, up to the moment `now`. `live`: a daemon runs, so that what was so with the last fact
-/// is so still.
+/// Builds the timelines from `facts`, oldest first, up to `now`. If `live` is set, a daemon is running, so
+/// the state after the last event still applies.
 pub(super) fn read(facts: &[FactLine], now: u64, live: bool) -> Timelines {
     let mut reader = Reader::new(facts.first().map_or(now, |fact| fact.at));
     facts.iter().filter(|fact| fact.at <= now).for_each(|fact| reader.fact(fact));
@@ -84,48 +87,49 @@ pub(super) fn read(facts: &[FactLine], now: u64, live: bool) -> Timelines {
 }
 
 struct Reader {
-    /// The moment of the last fact: the wall clock may be set back, time lines only go on.
+    /// The time of the latest event. It never decreases, even if the wall clock was set back.
     at: u64,
     order: Vec<String>,
     tracks: HashMap<String, Track>,
-    /// What the incidents of this daemon began with.
+    /// The origin of each incident in the current numbering.
     origins: HashMap<u64, Origin>,
     held: HashMap<String, Rc<Cause>>,
-    /// Trees that have ended, and no daemon has anything to do with them.
+    /// The trees that have ended, so that their state is known without a daemon.
     over: HashSet<String>,
     gap: Option<Gap>,
-    /// Of the boot in which the last daemon was started.
+    /// The boot ID of the most recent daemon.
     boot: Option<String>,
-    /// First fact of the daemon of which facts are being read.
+    /// The time of the first event of the current daemon.
     begin: u64,
     nothing: Rc<Cause>,
 }
 
-/// One child on its way through the facts.
+/// The timeline of one child while it is being built.
 struct Track {
     spans: Vec<Span>,
     since: u64,
     condition: Condition,
     cause: Rc<Cause>,
     generation: u64,
-    /// It exited normally by itself; that is an interruption only if it is to be started again.
+    /// Whether it has exited normally by itself. That is an interruption only if it is restarted.
     normal: bool,
-    /// Its work is done; doing it again is no interruption.
+    /// Whether it has completed. Running it again is then not an interruption.
     done: bool,
-    /// The present daemon has said something about it.
+    /// Whether the current daemon has recorded an event about it.
     mentioned: bool,
-    /// It is in no plan any more.
+    /// Whether it is being removed from the tree.
     leaves: bool,
     supervisor: bool,
 }
 
-/// Between two daemons.
+/// The time between the last event of one daemon and the start of the next.
 #[derive(Clone, Copy)]
 struct Gap {
     from: u64,
     rebooted: bool,
 }
 
+/// The cause of an incident, and whether the resulting downtime is planned.
 #[derive(Clone)]
 struct Origin {
     condition: Condition,
@@ -141,13 +145,13 @@ impl Track {
         self.since = at.max(from);
         let before = std::mem::replace(&mut self.condition, condition);
         let because = std::mem::replace(&mut self.cause, cause);
-        // What was over within a millisecond was an interruption all the same.
+        // An interruption counts even if it lasted less than a millisecond.
         if self.since > from || before == Condition::Down {
             self.spans.push(Span { from, until: self.since, condition: before, cause: because });
         }
     }
 
-    /// It had exited normally, and that was all there was to it.
+    /// Counts the time since a normal exit as uptime, because no restart followed.
     fn was_done(&mut self) {
         if std::mem::take(&mut self.normal) && self.condition == Condition::Down {
             self.condition = Condition::Up;
@@ -205,7 +209,7 @@ impl Reader {
             FactKind::Restart => {
                 self.settle(&fact.path);
                 if fact.number("count") != Some(0) {
-                    // Nothing is restarted under a hold: this one is over.
+                    // A held child is never restarted automatically, so the hold must have ended.
                     self.held.retain(|held, _| !is_within(&fact.path, held));
                 }
             }
@@ -253,7 +257,7 @@ impl Reader {
         self.tracks.values_mut().for_each(|track| track.mentioned = false);
     }
 
-    /// What the incident of this fact began with.
+    /// Returns the origin of this event's incident. The first event of an incident defines it.
     fn origin(&mut self, fact: &FactLine) -> Origin {
         let origin = self.origins.entry(fact.incident).or_insert_with(|| {
             let (condition, text) = match fact.kind() {
@@ -281,14 +285,16 @@ impl Reader {
         origin.clone()
     }
 
-    /// With the first fact about a path its time line begins. Whether it is the present daemon's first.
+    /// Starts a timeline at the first event about a path. Returns whether this is the current daemon's first
+    /// event about that path.
     fn enter(&mut self, fact: &FactLine) -> bool {
         if let Some(track) = self.tracks.get_mut(&fact.path) {
             track.supervisor |= fact.flag("supervisor");
             return !std::mem::replace(&mut track.mentioned, true);
         }
         self.order.push(fact.path.clone());
-        // What ends, or is asked to, was there before: its start is in a file that is no more.
+        // A child that exits or is stopped was running before. Its start was in a history file that has been
+        // deleted.
         let was_up = matches!(
             fact.kind(),
             FactKind::Ended | FactKind::Asked | FactKind::Sick | FactKind::DraggedAlong
@@ -318,7 +324,7 @@ impl Reader {
         let Some(track) = self.tracks.get_mut(&fact.path) else { return };
         track.was_done();
         track.leaves = false;
-        // After a gap it would have been adopted if it had lived.
+        // If it had survived the gap, it would have been adopted instead of started.
         let died_in = gap.filter(|_| fresh);
         track.generation = fact.generation;
         match (track.condition, died_in) {
@@ -344,7 +350,7 @@ impl Reader {
         let nothing = self.nothing.clone();
         let Some(track) = self.tracks.get_mut(&fact.path) else { return };
         match gap {
-            // Another one than was known: its start was not written down any more.
+            // The generation has changed, so the previous daemon restarted it but did not record that.
             Some(gap) if track.generation != fact.generation && track.condition == Condition::Up => {
                 track.set(gap.from, Condition::Unknown, because("", "unknown: its exit was not observed"));
                 track.set(at, Condition::Up, nothing);
@@ -376,18 +382,18 @@ impl Reader {
         }
     }
 
-    /// An end that somebody asked for, or woodward because of something else.
+    /// Handles a stop that an operator requested, or that woodward initiated because of another event.
     fn down_from_up(&mut self, path: &str, origin: &Origin) {
         let Some(track) = self.tracks.get(path).filter(|track| track.condition == Condition::Up) else {
             return;
         };
-        // What is added at run time and stopped by hand is no more, nor is what has left the plan.
+        // A manually stopped instance ceases to exist, as does a child that was removed from the tree.
         let made = leaf(path).contains('#') && origin.condition == Condition::Planned;
         let condition = if made || track.leaves { Condition::Absent } else { origin.condition };
         self.set(path, condition, origin.cause.clone());
     }
 
-    /// It is in no plan any more; what is up is so until it is asked to stop.
+    /// Marks the children at or below `path` as removed. A running child stays up until it is asked to stop.
     fn leaves(&mut self, path: &str) {
         let (at, nothing) = (self.at, self.nothing.clone());
         for (_, track) in self.tracks.iter_mut().filter(|(key, _)| is_within(key, path)) {
@@ -398,7 +404,7 @@ impl Reader {
         }
     }
 
-    /// Not up, by a fault: of what is down already the first cause stays.
+    /// Marks a child as down because of a fault. If it is already down, the first cause is kept.
     fn down(&mut self, path: &str, cause: Rc<Cause>) {
         self.set(path, Condition::Down, cause);
     }
@@ -410,14 +416,14 @@ impl Reader {
         }
     }
 
-    /// A normal exit is not the end of it: the child is wanted up.
+    /// Makes a preceding normal exit count as an interruption, because the child is supposed to keep running.
     fn settle(&mut self, path: &str) {
         if let Some(track) = self.tracks.get_mut(path) {
             track.normal = false;
         }
     }
 
-    /// What is not up at or below `path` is so on purpose from now on.
+    /// Turns the current downtime at or below `path` into planned downtime from now on.
     fn planned_below(&mut self, path: &str, cause: &Rc<Cause>) {
         let at = self.at;
         let below = self.tracks.iter_mut().filter(|(key, _)| is_within(key, path));
@@ -429,7 +435,7 @@ impl Reader {
         }
     }
 
-    /// A tree is ready: what its daemon has not spoken of is not in its plan any more.
+    /// Called when a tree is ready. Children that its new daemon has not mentioned are no longer in the tree.
     fn all_are_mentioned(&mut self, root: &str) {
         let Some(gap) = self.gap else { return };
         for (path, track) in &mut self.tracks {
@@ -468,12 +474,12 @@ fn because(path: &str, text: &str) -> Rc<Cause> {
     Rc::new(Cause { path: path.to_owned(), text: text.to_owned() })
 }
 
-/// `stopped by ana`.
+/// Returns a clause such as `stopped by ana`.
 fn by(what: &str, fact: &FactLine) -> String {
     format!("{what} {}", fact.by_whom())
 }
 
-/// How something ended by itself: `killed by SIGKILL`, `exit 1`.
+/// Describes an unrequested exit, such as `killed by SIGKILL` or `exit 1`.
 fn fate(ended: &FactLine) -> String {
     let exit = ended.word("exit").unwrap_or("not known");
     match (ended.word("reason"), ended.number("exit_signal")) {

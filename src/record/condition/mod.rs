@@ -1,8 +1,10 @@
-//! The condition of every service and supervisor: the one verdict that all commands, pages and metrics display.
+//! Computes the condition of every service and supervisor: the one verdict that all commands, pages and
+//! metrics display.
 //!
-//! [`Conditions::of`] is a pure function of the rows of whole trees and the time. The daemon applies it when it answers a
-//! request, because health results change without a new view being published. A client applies it to the rows of a daemon
-//! that is too old to report conditions, and to rows that were rebuilt from the history.
+//! [`Conditions::compute`] is a pure function of the rows of whole trees and the time. The daemon applies it
+//! when it answers a request, because health results change without a new view being published. A client
+//! applies it to the rows of a daemon that is too old to report conditions, and to rows that were rebuilt
+//! from the history.
 
 // The small build only serves conditions. It has no command that displays them.
 #![cfg_attr(not(feature = "full"), allow(dead_code, unused_imports))]
@@ -32,17 +34,17 @@ pub(crate) const NORMAL_EXIT: &str = " (a normal exit)";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Condition {
-    /// It is running, or has completed.
+    /// The child is running, or has completed.
     Healthy,
-    /// It is coming up without an operator.
+    /// The child is coming up without the help of an operator.
     Starting,
-    /// It fails health checks or restarts often, or something below it is down.
+    /// The child fails health checks or restarts often, or one of its descendants is down.
     Degraded,
-    /// It is down because of a failure, and its supervisor does not restart it.
+    /// The child is down because of a failure, and its supervisor does not restart it.
     Failed,
-    /// It is down on purpose.
+    /// The child is down on purpose.
     Stopped,
-    /// Its daemon does not answer, or reports a condition that this release does not know.
+    /// The daemon does not answer, or reports a condition that this release does not know.
     #[serde(other)]
     Unknown,
 }
@@ -126,7 +128,7 @@ pub(crate) struct Verdict {
     /// One sentence. It contains no durations, so it only changes when something happens.
     #[serde(rename = "condition_reason")]
     pub reason: Cow<'static, str>,
-    /// For a supervisor, the services below it.
+    /// The count of the services below a supervisor. It is `None` for a service.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub services: Option<Count>,
 }

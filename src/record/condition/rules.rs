@@ -37,7 +37,7 @@ struct Node<'a> {
 struct Forest<'a> {
     nodes: Vec<Node<'a>>,
     by_path: HashMap<String, usize>,
-    /// The verdicts of the first nodes, as far as the first pass has come.
+    /// The verdicts that the first pass has computed so far, by node index.
     verdicts: Vec<Verdict>,
     now: u64,
 }
@@ -124,7 +124,8 @@ impl<'a> Forest<'a> {
         })
     }
 
-    /// A child that waits for a failed or stopped sibling stays down for as long as that sibling does.
+    /// Returns the verdict for a waiting child. If it waits for a failed or stopped sibling, it stays down
+    /// for as long as that sibling does.
     fn waiting(&self, at: usize) -> Verdict {
         let Some(direct) = self.awaited(at) else {
             return Verdict::new(Starting, "It is waiting for its turn to start.");
@@ -248,7 +249,8 @@ impl<'a> Forest<'a> {
             .find_map(|at| self.nodes[at].row.held.as_ref())
     }
 
-    /// Adds up the counts, and gives each running supervisor the trouble of its most urgent descendant.
+    /// Adds up the service counts, and lets each running supervisor report the problem of its most urgent
+    /// descendant.
     fn roll_up(&mut self) {
         let mut worst_below: Vec<Option<usize>> = vec![None; self.nodes.len()];
         for at in (0..self.nodes.len()).rev() {

@@ -1,4 +1,4 @@
-//! Log files among people, logrotate and other services.
+//! Tests log files that operators, logrotate and other services also touch.
 
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
@@ -7,7 +7,7 @@ use crate::plan::{LogFile, Stamp};
 
 const LONG: usize = 40_000;
 
-/// A record and services that all write to `a.log` in its directory.
+/// A record whose services all write to the same file, `a.log`.
 struct Shared {
     dir: TempDir,
     record: Record,
@@ -26,7 +26,7 @@ impl Shared {
         File::from(stream.writer().expect("captured").try_clone().expect("a descriptor"))
     }
 
-    /// Of a service that begins, or that an earlier daemon has begun.
+    /// Returns the stream of a new service, or of one that an earlier daemon started.
     fn stream(&self, name: &str, max_size: Option<u64>, log_file: LogFile) -> Stream {
         let output = Output::File { file: self.dir.path().join("logs/a.log"), max_size, keep: 100 };
         let worker = WorkerPlan { log_file, ..worker(output) };
@@ -50,7 +50,7 @@ async fn a_log_that_was_moved_emptied_or_deleted_is_opened_anew_and_no_line_is_l
     let mut write = |text: &str| service.write_all(text.as_bytes()).expect("written");
     write("one\n");
     assert_eq!(bed.text().await, "one\n");
-    // As logrotate does it with `create`, for another owner and mode.
+    // Simulate logrotate's `create` option, with a different mode.
     std::fs::rename(bed.log(), bed.log().with_extension("old")).expect("moved");
     File::create(bed.log())
         .expect("made")
@@ -60,14 +60,14 @@ async fn a_log_that_was_moved_emptied_or_deleted_is_opened_anew_and_no_line_is_l
     assert_eq!(bed.text().await, "two\n");
     assert_eq!(std::fs::read_to_string(bed.log().with_extension("old")).expect("a file"), "one\n");
     assert_eq!(bed.log().metadata().expect("a file").mode() & 0o777, 0o604);
-    // With `copytruncate`.
+    // Simulate logrotate's `copytruncate` option.
     File::options().write(true).open(bed.log()).expect("a file").set_len(0).expect("emptied");
     write("three\n");
     assert_eq!(bed.text().await, "three\n");
     std::fs::remove_dir_all(bed.dir.path().join("logs")).expect("deleted");
     write("four\n");
     assert_eq!(bed.text().await, "four\n");
-    // Without a line it is there again when woodward is told to look.
+    // An explicit reopen recreates the file even without new output.
     std::fs::remove_file(bed.log()).expect("deleted");
     bed.record.look_at_files();
     closed(&bed.record).await;
@@ -106,7 +106,8 @@ async fn a_line_is_whole_though_the_daemon_died_in_the_middle_of_it() {
         service.write_all(b"end\nnext\n").expect("written");
         let text = bed.text().await;
         let text: Vec<&str> = text.lines().map(|line| line.rsplit(' ').next().unwrap_or_default()).collect();
-        // Lines are written at least once: here the life before may still be at it.
+        // Later lines may be repeated, because delivery is at least once and the first record may still be
+        // writing.
         assert_eq!(text[..3], ["first", &("x".repeat(LONG) + "end"), "next"]);
     }
 }
@@ -143,7 +144,7 @@ async fn who_may_read_a_log_is_said_by_the_tree_for_rotated_files_and_directorie
     let mode = |path: &Path| path.metadata().expect("there").mode() & 0o777;
     assert_eq!([mode(&bed.log()), mode(&bed.log().with_extension("log.1"))], [0o604; 2]);
     assert_eq!(mode(&bed.dir.path().join("logs")), 0o705);
-    // Another tree is applied.
+    // Simulate an apply that changes the mode.
     let log_file = LogFile { mode: Some(0o600), ..LogFile::default() };
     bed.record.forget("t/a");
     let mut service = bed.service("a", None, log_file);
@@ -181,7 +182,7 @@ async fn streams_that_are_kept_apart_are_known_wherever_their_lines_go() {
         }
         stream.wait_for(n as u64 + 1, "err".to_owned()).await;
         closed(&record).await;
-        // With those of the life before.
+        // The lines of the previous daemon are included.
         let lines = record.lines(&["t/a".to_owned()], 10);
         let lines = lines.iter().map(|line| (line.stream.as_deref(), line.text.as_str()));
         for expected in [(Some("stderr"), "err"), (Some("stdout"), "out")] {

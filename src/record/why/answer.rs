@@ -1,4 +1,4 @@
-//! The answer in one sentence.
+//! Composes the one-sentence answer of `woodward why`.
 
 use super::super::kinds::FactKind;
 use super::{Chain, Known, some};
@@ -6,7 +6,7 @@ use crate::record::fact::FactLine;
 use crate::record::format::{clock, from_rfc3339, is_within, parent};
 use crate::record::view::{Held, Row, State};
 
-/// What became of the path, and because of what, with full paths.
+/// Returns what happened to the path and why, with full paths.
 pub(super) fn answer(known: &Known<'_>, chain: &Chain<'_>) -> String {
     let path = known.path;
     let end = chain.own().rfind(|fact| matches!(fact.kind(), FactKind::TreeEnded | FactKind::Starting));
@@ -47,22 +47,22 @@ pub(super) fn answer(known: &Known<'_>, chain: &Chain<'_>) -> String {
     format!("{path} {happened}{because}{background}")
 }
 
-/// What keeps it from being started.
+/// Returns what keeps the child from starting or restarting, if anything does.
 fn not_happened(known: &Known<'_>, row: &Row) -> Option<String> {
     let state = |path: &str| known.row(path).map_or("not up", |other| word(other.state));
     match row.state {
         State::Waiting => {
             if let Some(other) = &row.waits_for {
-                return Some(format!("is not started: waits for {other}, which is {}", state(other)));
+                return Some(format!("has not started: it is waiting for {other}, which is {}", state(other)));
             }
             let before = known.rows.iter().take_while(|other| other.path != row.path);
             let siblings = before.filter(|other| parent(&other.path) == parent(&row.path));
             let busy = siblings.filter(|other| !matches!(other.state, State::Up | State::Done)).last();
             Some(match busy {
                 Some(other) => {
-                    format!("is not started: it comes after {}, which is {}", other.path, word(other.state))
+                    format!("has not started: it comes after {}, which is {}", other.path, word(other.state))
                 }
-                None => "is not started: waits for its turn".to_owned(),
+                None => "has not started: it is waiting for its turn".to_owned(),
             })
         }
         State::Stopped | State::Backoff | State::Parked => {
@@ -74,13 +74,13 @@ fn not_happened(known: &Known<'_>, row: &Row) -> Option<String> {
     }
 }
 
-/// The nearest hold at or above a path.
+/// Returns the nearest hold at or above a path, with the path that it was set on.
 pub(super) fn holder<'a>(known: &Known<'a>, path: &str) -> Option<(&'a str, &'a Held)> {
     let above = known.rows.iter().filter(|row| is_within(path, &row.path));
     above.filter_map(|row| Some((row.path.as_str(), row.held.as_ref()?))).next_back()
 }
 
-/// ` by ana until 04:00: "mirror is being moved"`.
+/// Returns a suffix such as ` by ana until 04:00: "mirror is being moved"`.
 pub(super) fn hand(held: &Held, zone: i32) -> String {
     let until = held.until.as_deref().and_then(from_rfc3339);
     let until = until.map(|at| format!(" until {}", &clock(at, zone)[..5])).unwrap_or_default();
@@ -89,7 +89,7 @@ pub(super) fn hand(held: &Held, zone: i32) -> String {
     format!("{by}{until}{text}")
 }
 
-/// What the incident came to for the path.
+/// Returns the outcome of the incident for the path, such as `was restarted`.
 fn happened(chain: &Chain<'_>) -> String {
     use FactKind::{
         Asked, AutoShutdown, BackgroundKilled, Backoff, Ended, Killed, LeftoversKilled, LimitExceeded,
@@ -97,12 +97,12 @@ fn happened(chain: &Chain<'_>) -> String {
     };
     let again =
         chain.own().any(|fact| matches!(fact.kind(), Ended | Asked | Killed | StartFailed | Backoff | Sick));
-    // What says something about another fact, or about what was left.
+    // Skip events that only comment on another event or on leftover processes.
     let last = chain.own().rfind(|fact| {
         !matches!(fact.kind(), Restart | LimitExceeded | AutoShutdown | BackgroundKilled | LeftoversKilled)
     });
     let Some(last) = last else {
-        // Something happened below it.
+        // The incident only involved children below the path.
         return match chain.started_again().as_slice() {
             [] => "was notified of a crash".to_owned(),
             names => format!("restarted {}", some(names)),
@@ -130,7 +130,7 @@ fn happened(chain: &Chain<'_>) -> String {
     .to_owned()
 }
 
-/// The cause: ` because acs/logging/channel was killed`, ` by ana`.
+/// Returns the cause as a clause, such as `because acs/logging/channel was killed` or `by ana`.
 fn because(chain: &Chain<'_>, cause: &FactLine) -> Option<String> {
     let itself = cause.path == chain.path;
     let whom = if itself { "it" } else { cause.path.as_str() };
@@ -156,7 +156,7 @@ fn because(chain: &Chain<'_>, cause: &FactLine) -> Option<String> {
     Some(format!("because {whom} {fate}{limit}"))
 }
 
-/// How something ended: `was killed`, `exited with code 1`.
+/// Describes an exit, such as `was killed` or `exited with code 1`.
 fn fate(ended: &FactLine) -> String {
     let exit = ended.word("exit").unwrap_or("not known");
     if let Some(cause) = ended.word("error").filter(|_| ended.is(FactKind::Ended)) {
@@ -174,7 +174,7 @@ fn fate(ended: &FactLine) -> String {
     }
 }
 
-/// A state as a person says it.
+/// Returns the display name of a state.
 pub(super) fn word(state: State) -> &'static str {
     match state {
         State::Waiting => "waiting",

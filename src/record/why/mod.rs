@@ -1,15 +1,17 @@
-//! Why a child is as it is: the chain of facts behind its last change, and what comes next.
+//! Implements `woodward why`: explains a child's last change with the chain of events behind it, and says
+//! what would happen next.
 //!
-//! The chain is the last *incident* that touched the path: everything that followed from one crash, one request, one
-//! deadline. It is told in four parts:
+//! The chain is the last incident that affected the path, that is, everything that followed from one crash,
+//! request or timeout. The answer has four parts:
 //!
-//! 1. the answer in one sentence with full paths; for what did not happen too ("is not started: waits for acs/cdb");
-//! 2. cause to effect, in milliseconds from the cause: facts about the path, about the one that caused it, and about the
-//!    supervisors between; of other children only the names;
-//! 3. `now` and `next`, from the view: without a daemon they are missing;
-//! 4. the last lines of the one that ended.
+//! 1. One sentence with full paths. It also explains what did not happen ("has not started: it is waiting for
+//!    acs/cdb").
+//! 2. The events from cause to effect, with offsets in milliseconds. They cover the path, the child that
+//!    caused the incident, and the supervisors in between. Other children are only named.
+//! 3. `now` and `next`, which come from the view and are missing without a daemon.
+//! 4. The last output of the child that exited.
 //!
-//! All of it is a pure function of [`Known`].
+//! The answer is a pure function of [`Known`].
 
 mod answer;
 mod outlook;
@@ -26,62 +28,63 @@ use super::format::{is_within, leaf, parent};
 use super::kinds::FactKind;
 use crate::record::view::Row;
 
-/// Lines of output shown of the one that ended.
+/// The number of output lines that are shown for the child that exited.
 const LAST_LINES: usize = super::last_lines::COUNT;
-/// Steps shown of a long chain: so many from its beginning, so many from its end.
+/// The number of steps that are shown from the start and from the end of a long chain.
 const FIRST_STEPS: usize = 6;
 const LAST_STEPS: usize = 18;
 
-/// Everything `why` is composed from.
+/// The input to [`explain`].
 #[derive(Clone, Copy, Debug)]
 pub struct Known<'a> {
-    /// Whom it is asked about: full path.
+    /// The full path to explain.
     pub path: &'a str,
-    /// Facts, oldest first; those about others are needed too.
+    /// The events, oldest first, including those about other children.
     pub facts: &'a [FactLine],
-    /// The published view; empty without a daemon.
+    /// The rows of the published view, or none if no daemon is running.
     pub rows: &'a [&'a Row],
-    /// Last lines of children, in order of time; only those that matter are shown.
+    /// Recent output of the children, oldest first. Only the relevant lines are shown.
     pub lines: &'a [Arc<Line>],
-    /// Milliseconds since 1970, UTC.
+    /// The current time, in milliseconds since 1970 (UTC).
     pub now: u64,
-    /// Seconds east of Greenwich, for times of day.
+    /// The UTC offset in seconds, for times of day.
     pub zone: i32,
 }
 
-/// The answer. `text()` is what a person reads, the fields are `why --json`.
+/// The answer of `woodward why`. `text()` formats it for a terminal, and the fields are the output of
+/// `why --json`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Why {
-    /// Whom it was asked about.
+    /// The path that was asked about.
     pub path: String,
-    /// One sentence with full paths.
+    /// The answer in one sentence, with full paths.
     pub answer: String,
-    /// Cause to effect.
+    /// The events from cause to effect.
     pub facts: Vec<Step>,
-    /// How many facts in the middle of a long chain were left out.
+    /// The number of events that were omitted from the middle of a long chain.
     pub left_out: usize,
-    /// How it is now.
+    /// The current state.
     pub now: Option<String>,
-    /// What comes next.
+    /// What further crashes would lead to.
     pub next: Option<String>,
-    /// The last lines of the one that ended, before its end.
+    /// The last output of the child that exited.
     pub lines: Vec<Line>,
-    /// Milliseconds since 1970, UTC: when this was composed.
+    /// When the answer was composed, in milliseconds since 1970 (UTC).
     pub at: u64,
-    /// Seconds east of Greenwich, for times of day.
+    /// The UTC offset in seconds, for times of day.
     pub zone: i32,
 }
 
-/// One fact of the chain.
+/// One event in the chain.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Step {
-    /// Milliseconds from the cause.
+    /// The milliseconds since the cause.
     pub after: u64,
-    /// Whose line it is: of a decision the supervisor's.
+    /// The path under which the step is shown. For a restart decision, it is the supervisor.
     pub who: String,
-    /// What a person reads: as the fact's own, with names where the fact has numbers.
+    /// The text to display. It is the event's text, but names siblings where the event only counts them.
     pub text: String,
-    /// The fact.
+    /// The underlying event.
     pub fact: FactLine,
 }
 
@@ -90,8 +93,8 @@ pub fn explain(known: &Known<'_>) -> Why {
     explain_with(known, |_| known.lines.to_vec())
 }
 
-/// As [`explain`], with the lines of the one that ended, which are asked for by its path: all lines of a large site are
-/// gigabytes.
+/// Like [`explain`], but calls `lines` to fetch the output of just the child that exited. The output of all
+/// children of a large site can be gigabytes.
 pub(super) fn explain_with(known: &Known<'_>, lines: impl FnOnce(&str) -> Vec<Arc<Line>>) -> Why {
     let chain = Chain::of(known);
     let mut facts = chain.steps();
@@ -118,23 +121,23 @@ impl<'a> Known<'a> {
     }
 }
 
-/// The incident that touched the path last.
+/// The last incident that affected a path.
 struct Chain<'a> {
     path: &'a str,
-    /// Its facts, the cause first; empty: nothing ever happened to the path.
+    /// The events of the incident, beginning with the cause. It is empty if nothing has happened to the path.
     all: Vec<&'a FactLine>,
-    /// The harm on purpose that the cause came from.
+    /// The injected fault that led to the cause, if there was one.
     chaos: Option<&'a FactLine>,
 }
 
 impl<'a> Chain<'a> {
     fn of(known: &Known<'a>) -> Chain<'a> {
         let path = known.path;
-        // Incidents are numbered anew by a daemon that follows none of the same boot.
+        // Incident numbers start over in a daemon that has no predecessor in the same boot.
         let anew = |fact: &FactLine| fact.is(FactKind::DaemonStarted) && !fact.flag("follows");
         let runs = || known.facts.split(anew).rev();
         let touched = |fact: &&FactLine| is_within(&fact.path, path) && fact.incident != 0;
-        // That a daemon died and another one took over is not what happened to the path, unless nothing else did.
+        // Skip incidents in which a new daemon merely took over, unless nothing else has happened.
         let happened = |run: &'a [FactLine]| {
             let taken_over = takeovers(run);
             let found = run.iter().rfind(|fact| touched(fact) && !taken_over.contains(&fact.incident));
@@ -156,12 +159,12 @@ impl<'a> Chain<'a> {
         Chain { chaos, ..chain }
     }
 
-    /// Where it began.
+    /// Returns the event that began the incident.
     fn cause(&self) -> Option<&'a FactLine> {
         self.all.iter().find(|fact| !fact.is_report()).copied()
     }
 
-    /// Facts about the path itself, oldest first.
+    /// Returns the events about the path itself, oldest first.
     fn own(&self) -> impl DoubleEndedIterator<Item = &'a FactLine> {
         self.all.iter().filter(|fact| fact.path == self.path && !fact.is_report()).copied()
     }
@@ -176,7 +179,7 @@ impl<'a> Chain<'a> {
             },
             text: match fact.kind() {
                 FactKind::Restart => super::fact::restart_clause(fact, &self.along(at)),
-                // It was, in a way; the step before says so.
+                // The preceding step shows that woodward did send the signal, as an injected fault.
                 FactKind::Ended if self.chaos.is_some() => fact.text.replace(", not sent by woodward", ""),
                 _ => fact.text.clone(),
             },
@@ -192,7 +195,7 @@ impl<'a> Chain<'a> {
         injected.into_iter().chain(told.map(step)).collect()
     }
 
-    /// Whether a fact says something about this path that no other says better.
+    /// Returns whether an event concerns this path and is not covered better by another event.
     fn tells(&self, at: usize, fact: &FactLine) -> bool {
         let later = &self.all[at + 1..];
         let followed_by = |kinds: &[FactKind]| {
@@ -203,7 +206,7 @@ impl<'a> Chain<'a> {
                 followed_by(&[FactKind::Started, FactKind::StartFailed, FactKind::Declined, FactKind::Done])
             }
             FactKind::Backoff => followed_by(&[FactKind::Started]),
-            // The decision names those who go along.
+            // The restart decision already names the siblings.
             FactKind::DraggedAlong => self.all[..at].iter().any(|before| before.is(FactKind::Restart)),
             _ => fact.is_report(),
         };
@@ -213,7 +216,7 @@ impl<'a> Chain<'a> {
         about && !told_elsewhere
     }
 
-    /// Those below the path that were restarted, in order.
+    /// Returns the names of the children below the path that were restarted, in order.
     fn started_again(&self) -> Vec<&'a str> {
         if !self.all.iter().any(|fact| fact.is(FactKind::Restart)) {
             return Vec::new();
@@ -229,7 +232,7 @@ impl<'a> Chain<'a> {
         names
     }
 
-    /// Who goes along with the restart at `at`: `logger goes too`.
+    /// Names the siblings that are restarted with the restart at index `at`, as in `also restarts logger`.
     fn along(&self, at: usize) -> String {
         let restart = self.all[at];
         let later = self.all[at + 1..].iter().take_while(|fact| !fact.is(FactKind::Restart));
@@ -237,7 +240,7 @@ impl<'a> Chain<'a> {
             fact.is(FactKind::DraggedAlong) && fact.word("with") == Some(restart.path.as_str())
         };
         let mut names: Vec<&str> = later.filter(goes).map(|fact| leaf(&fact.path)).collect();
-        // First the one that is asked about.
+        // List the queried child first.
         names.sort_unstable_by_key(|name| (*name != leaf(self.path), *name));
         names.dedup();
         match names.as_slice() {
@@ -251,10 +254,10 @@ impl<'a> Chain<'a> {
         }
     }
 
-    /// What the one that ended wrote last.
+    /// Returns the last output of the child that exited.
     fn last_lines(&self, lines: impl FnOnce(&str) -> Vec<Arc<Line>>) -> Vec<Line> {
         let ends = |fact: &&&FactLine| matches!(fact.kind(), FactKind::Ended | FactKind::StartFailed);
-        // Of the cause; of a start that failed again and again, of the last attempt.
+        // Use the cause if it is an exit or a failed start, and otherwise the path's last failed attempt.
         let Some(cause) = self.cause() else { return Vec::new() };
         let ended = match ends(&&cause) {
             true => Some(cause),
@@ -284,7 +287,7 @@ fn failure_that_ended<'a>(run: &'a [FactLine], path: &str) -> Option<&'a FactLin
     failures.into_iter().flatten().max_by_key(|fact| fact.seq)
 }
 
-/// The incidents that are nothing but a new daemon that takes over what runs.
+/// Returns the incidents in which a new daemon only took over running services.
 fn takeovers(facts: &[FactLine]) -> HashSet<u64> {
     let adopted = facts.iter().filter(|fact| fact.is(FactKind::Adopted)).map(|fact| fact.incident);
     let mut found: HashSet<u64> = adopted.collect();
@@ -295,7 +298,7 @@ fn takeovers(facts: &[FactLine]) -> HashSet<u64> {
     found
 }
 
-/// `a`, `a and b`, `a, b and 3 more`.
+/// Joins names as `a`, `a and b`, or `a, b and 3 more`.
 fn some(names: &[&str]) -> String {
     match names {
         [] => String::new(),
@@ -305,7 +308,7 @@ fn some(names: &[&str]) -> String {
     }
 }
 
-/// What `woodward chaos` did to the process of which `cause` tells the end, if it was that.
+/// Returns the `woodward chaos` event that killed the process whose exit is `cause`, if there is one.
 fn injected<'a>(run: &'a [FactLine], cause: &FactLine) -> Option<&'a FactLine> {
     let killed = cause.is(FactKind::Ended) && cause.word("exit") == Some("SIGKILL") && !cause.flag("asked");
     let done = |fact: &&FactLine| {

@@ -1,4 +1,4 @@
-//! How it is now, and what comes next.
+//! Composes the `now` and `next` lines of `woodward why`.
 
 use std::time::Duration;
 
@@ -10,14 +10,14 @@ use super::{Chain, Known, some};
 use crate::record::format::{about, clock, from_rfc3339, leaf, parent, span};
 use crate::record::view::{Exhausted, Kind, Limit, Row, State};
 
-/// `up for 38s`.
+/// Returns the `now` line, such as `up for 38s`.
 pub(super) fn now(known: &Known<'_>) -> Option<String> {
     let row = known.row(known.path)?;
     let since = from_rfc3339(&row.since).map(|at| known.now.saturating_sub(at));
     let lasts = since.map(|ms| format!(" for {}", about(Duration::from_millis(ms)))).unwrap_or_default();
     let mut text = format!("{}{lasts}", word(row.state));
     if let Some(health) = &row.health {
-        text.push_str(&format!(", health {}", health.now().words(known.zone)));
+        text.push_str(&format!(", health checks passed: {}", health.now().words(known.zone)));
     }
     if let Some(wanted) = row.waits_for.as_ref() {
         text.push_str(&format!("; waits for {wanted}"));
@@ -39,13 +39,14 @@ pub(super) fn now(known: &Known<'_>) -> Option<String> {
     Some(text)
 }
 
-/// How much more it takes until somebody gives up, and what that means.
+/// Returns the `next` line: how many more crashes exceed the restart limit, and what happens then.
 pub(super) fn next(known: &Known<'_>, chain: &Chain<'_>) -> Option<String> {
     let row = known.row(known.path)?;
     if matches!(row.state, State::Parked | State::Stopped | State::Done) {
         return None;
     }
-    // The account its crashes go to: its own, of a supervisor the one of its children, else the supervisor's.
+    // Use the row's own restart budget if it has one, and otherwise its supervisor's. A supervisor's budget
+    // counts the crashes of its children.
     let account = match row.limit {
         Some(_) => row,
         None => known.row(parent(known.path)?)?,
@@ -64,10 +65,10 @@ pub(super) fn next(known: &Known<'_>, chain: &Chain<'_>) -> Option<String> {
     };
     let again = if limit.used > 0 { "more " } else { "" };
     let then = then(known, account, &limit);
-    Some(format!("{more} {again}{crashes} {below} {} {window} and it {then}", account.path))
+    Some(format!("after {more} {again}{crashes} {below} {} {window}, it {then}", account.path))
 }
 
-/// What giving up means: `gives up: acs restarts it, which counts there (0 of 3 in 5m); naming and cdb stay up`.
+/// Describes what happens when the limit is exceeded, such as `gives up: the tree stops`.
 fn then(known: &Known<'_>, row: &Row, limit: &Limit) -> String {
     match (limit.exhausted, parent(&row.path)) {
         (Some(Exhausted::Park), _) => "is parked".to_owned(),
@@ -80,7 +81,7 @@ fn then(known: &Known<'_>, row: &Row, limit: &Limit) -> String {
             let counts = above.limit.map(|limit| {
                 let period = span(Duration::from_secs(limit.period.into()));
                 format!(
-                    ", which counts toward that limit ({} of {} in {period})",
+                    " and counts that restart ({} of {} in {period})",
                     limit.used, limit.intensity
                 )
             });
@@ -90,7 +91,7 @@ fn then(known: &Known<'_>, row: &Row, limit: &Limit) -> String {
     }
 }
 
-/// Who is not touched by a restart of `row`: `; naming and cdb stay up`.
+/// Names the running siblings that a restart of `row` does not affect, as in `; naming and cdb stay up`.
 fn stay(known: &Known<'_>, above: &Row, row: &Row) -> String {
     let siblings: Vec<&Row> =
         known.rows.iter().copied().filter(|other| parent(&other.path) == Some(above.path.as_str())).collect();
@@ -113,7 +114,7 @@ fn stay(known: &Known<'_>, above: &Row, row: &Row) -> String {
     }
 }
 
-/// How long until a back-off, a parking or a deadline of readiness ends.
+/// Returns the time until the current backoff, parking period or readiness timeout ends.
 fn left(known: &Known<'_>, row: &Row) -> Option<String> {
     let next = from_rfc3339(row.next.as_deref()?)?;
     Some(about(Duration::from_millis(next.saturating_sub(known.now))))

@@ -2,7 +2,7 @@ use super::*;
 use crate::record::format::{clock, rfc3339};
 use crate::record::view::{Exhausted, Failure, Health, Held, Kind, Limit, State};
 
-/// 03:12:40.118 of some day.
+/// A timestamp whose time of day is 03:12:40.118.
 const AT: u64 = 20_000 * 86_400_000 + 11_560_118;
 
 fn fact(after: u64, path: &str, generation: u64, kind: &str, text: &str) -> FactLine {
@@ -58,7 +58,7 @@ fn check(path: &str, facts: &[FactLine], rows: &[Row], lines: &[Arc<Line>], now:
     text
 }
 
-/// channel was killed, rest_for_one takes logger along.
+/// Returns the events of an incident in which `channel` is killed and `rest_for_one` also restarts `logger`.
 fn mock_up() -> Vec<FactLine> {
     let (channel, logger) = ("acs/logging/channel", "acs/logging/logger");
     let restart =
@@ -77,7 +77,7 @@ fn mock_up() -> Vec<FactLine> {
             .with("period", 60),
         fact(0, channel, 2, "backoff", "backing off, restart in 100ms"),
         fact(1, logger, 2, "dragged_along", "restarts together with channel").with("with", channel),
-        fact(3, logger, 2, "asked", "asked to stop: SIGTERM, 10s"),
+        fact(3, logger, 2, "asked", "asked to stop: SIGTERM, timeout 10s"),
         fact(519, logger, 2, "ended", "ended: exit 0; no processes left")
             .with("exit", "exit 0")
             .with("asked", true),
@@ -114,15 +114,15 @@ fn a_restart_is_told_from_cause_to_effect() {
                                                              incident 7f3a, 03:12:40
     03:12:40.118  channel   ended: SIGKILL, not sent by woodward
               +0  logging   rest_for_one: also restarts logger; restart 2 of 5 in 1m
-              +3  logger    asked to stop: SIGTERM, 10s
+              +3  logger    asked to stop: SIGTERM, timeout 10s
             +519  logger    ended: exit 0; no processes left
             +520  channel   started, pid 91223, generation 3; backoff was 100ms
            +1604  channel   ready: tcp 127.0.0.1:3205, stable for 1s
            +1605  logger    started, pid 91240, generation 3
            +1829  logger    ready: "ACS Centralized Logger is running"
     now   up for 38s
-    next  4 more crashes below acs/logging by 03:13:40 and it gives up: acs restarts
-          it, which counts toward that limit (0 of 3 in 5m); naming and cdb stay up
+    next  after 4 more crashes below acs/logging by 03:13:40, it gives up: acs
+          restarts it and counts that restart (0 of 3 in 5m); naming and cdb stay up
     last lines of channel before it exited (woodward logs acs/logging/channel):
           03:12:39 event queue 4127 entries
     "#);
@@ -139,8 +139,8 @@ fn the_one_that_was_killed_is_told_about_itself() {
             +520  channel   started, pid 91223, generation 3; backoff was 100ms
            +1604  channel   ready: tcp 127.0.0.1:3205, stable for 1s
     now   up for 1m 30s
-    next  4 more crashes below acs/logging within 1m and it gives up: acs restarts
-          it, which counts toward that limit (0 of 3 in 5m); naming and cdb stay up
+    next  after 4 more crashes below acs/logging within 1m, it gives up: acs
+          restarts it and counts that restart (0 of 3 in 5m); naming and cdb stay up
     ");
 }
 
@@ -152,15 +152,15 @@ fn a_supervisor_is_told_what_happened_below_it() {
                                                              incident 7f3a, 03:12:40
     03:12:40.118  channel   ended: SIGKILL, not sent by woodward
               +0  logging   rest_for_one: also restarts logger; restart 2 of 5 in 1m
-              +3  logger    asked to stop: SIGTERM, 10s
+              +3  logger    asked to stop: SIGTERM, timeout 10s
             +519  logger    ended: exit 0; no processes left
             +520  channel   started, pid 91223, generation 3; backoff was 100ms
            +1604  channel   ready: tcp 127.0.0.1:3205, stable for 1s
            +1605  logger    started, pid 91240, generation 3
            +1829  logger    ready: "ACS Centralized Logger is running"
     now   up for 17m 20s
-    next  4 more crashes below acs/logging by 03:13:40 and it gives up: acs restarts
-          it, which counts toward that limit (0 of 3 in 5m); naming and cdb stay up
+    next  after 4 more crashes below acs/logging by 03:13:40, it gives up: acs
+          restarts it and counts that restart (0 of 3 in 5m); naming and cdb stay up
     "#);
 }
 
@@ -171,17 +171,17 @@ fn what_did_not_happen_is_told_too() {
     rows.push(Row { waits_for: Some("acs/cdb".to_owned()), ..row("acs/manager", State::Waiting, AT) });
     let text = check("acs/manager", &[], &rows, &[], AT + 5000);
     insta::assert_snapshot!(text, @r"
-    acs/manager is not started: waits for acs/cdb, which is parked
+    acs/manager has not started: it is waiting for acs/cdb, which is parked
     now   waiting for 5s; waits for acs/cdb
-    next  4 crashes below acs within 5m and it gives up: the tree stops
+    next  after 4 crashes below acs within 5m, it gives up: the tree stops
     ");
     rows[5].state = State::Starting;
     rows[6].waits_for = None;
     let text = check("acs/manager", &[], &rows, &[], AT + 5000);
     insta::assert_snapshot!(text, @r"
-    acs/manager is not started: it comes after acs/cdb, which is starting
+    acs/manager has not started: it comes after acs/cdb, which is starting
     now   waiting for 5s
-    next  4 crashes below acs within 5m and it gives up: the tree stops
+    next  after 4 crashes below acs within 5m, it gives up: the tree stops
     ");
 }
 
@@ -251,7 +251,7 @@ fn a_start_that_fails_over_and_over_is_shortened() {
           +19009  x         start failed: exit 1 before it was ready
           +20000  x         backing off, restart in 30s
     now   backing off for 21s; next start in 9s
-    next  1 more crash below acs within 5m and it gives up: the tree stops
+    next  after 1 more crash below acs within 5m, it gives up: the tree stops
     ");
 }
 
@@ -272,7 +272,7 @@ fn a_hand_is_named() {
     let path = "acs/containers/mount";
     let mut facts = vec![
         fact(0, "acs/containers", 0, "stopped_by_hand", "stopped by ana").with("by", "ana"),
-        fact(1, path, 2, "asked", "asked to stop: SIGTERM, 10s"),
+        fact(1, path, 2, "asked", "asked to stop: SIGTERM, timeout 10s"),
         fact(5, path, 2, "ended", "ended: exit 0; no processes left")
             .with("exit", "exit 0")
             .with("asked", true),
@@ -287,7 +287,7 @@ fn a_hand_is_named() {
     acs/containers/mount was stopped because acs/containers was stopped by ana
                                                              incident 7f3a, 03:12:40
     03:12:40.118  containers   stopped by ana
-              +1  mount        asked to stop: SIGTERM, 10s
+              +1  mount        asked to stop: SIGTERM, timeout 10s
               +5  mount        ended: exit 0; no processes left
     now   stopped for 8.9s
     ");
@@ -316,7 +316,7 @@ fn a_child_that_never_ended_says_so() {
     03:12:40.118  acs       starting
               +4  naming    ready
     now   up for 1m 29s
-    next  4 crashes below acs within 5m and it gives up: the tree stops
+    next  after 4 crashes below acs within 5m, it gives up: the tree stops
     ");
 }
 
@@ -340,7 +340,7 @@ fn without_a_daemon_the_last_run_that_knows_it_is_told() {
     let path = "acs/logging/logger";
     facts.insert(0, fact(0, "", 0, "daemon_started", "daemon started"));
     facts.push(fact(9000, "", 0, "daemon_started", "daemon started"));
-    // The same number, another daemon.
+    // This event has the same incident number, but is from another daemon.
     facts.push(fact(9001, "acs/naming", 1, "started", "started"));
     let text = check(path, &facts, &[], &[], AT + 2 * 86_400_000);
     insta::assert_snapshot!(text, @r#"
@@ -348,7 +348,7 @@ fn without_a_daemon_the_last_run_that_knows_it_is_told() {
                                                   incident 7f3a, 2024-10-04 03:12:40
     03:12:40.118  channel   ended: SIGKILL, not sent by woodward
               +0  logging   rest_for_one: also restarts logger; restart 2 of 5 in 1m
-              +3  logger    asked to stop: SIGTERM, 10s
+              +3  logger    asked to stop: SIGTERM, timeout 10s
             +519  logger    ended: exit 0; no processes left
             +520  channel   started, pid 91223, generation 3; backoff was 100ms
            +1604  channel   ready: tcp 127.0.0.1:3205, stable for 1s
@@ -381,14 +381,14 @@ fn now_tells_the_health_of_what_is_up() {
         explain(&Known { path: "t/a", facts: &[], rows: &rows, lines: &[], now: AT + 38_000, zone: 0 }).now
     };
     let good = Health { good: 7, asked: 7, ..Health::default() };
-    assert_eq!(of(good.clone()).as_deref(), Some("up for 38s, health 7 of 7"));
+    assert_eq!(of(good.clone()).as_deref(), Some("up for 38s, health checks passed: 7 of 7"));
     let waits = Health { waits_for: Some("t/db".to_owned()), ..good.clone() };
-    assert_eq!(of(waits).as_deref(), Some("up for 38s, health 7 of 7; not checked while t/db is not up"));
+    assert_eq!(of(waits).as_deref(), Some("up for 38s, health checks passed: 7 of 7; not checked while t/db is not up"));
     let failure = Failure { at: rfc3339(AT), text: "tcp h:1: connection refused".to_owned() };
     let starved = Some("80% of the last 10s it waited for CPU".to_owned());
     let missed = Health { asked: 8, starved, last_failure: Some(failure), ..good };
     let expected = format!(
-        "up for 38s, health 7 of 8; starved, one grace period: 80% of the last 10s it waited for CPU; \
+        "up for 38s, health checks passed: 7 of 8; starved, one grace period: 80% of the last 10s it waited for CPU; \
          last failure {}: tcp h:1: connection refused",
         clock(AT, 0)
     );

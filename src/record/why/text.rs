@@ -1,14 +1,14 @@
-//! The answer as a person reads it, in 80 columns.
+//! Formats the answer of `woodward why` for a terminal, in 80 columns.
 
 use super::{Step, Why};
 use crate::record::format::{clock, clock_ms, day, leaf, line_clock, printable};
 
 const WIDTH: usize = 80;
-/// `03:12:40.118`.
+/// The width of a timestamp such as `03:12:40.118`.
 const TIME: usize = 12;
 
 impl Why {
-    /// Lines of at most 80 columns, each with its newline; a word that is longer stays whole.
+    /// Returns the answer as lines of at most 80 columns, each with its newline. Longer words are not broken.
     pub fn text(&self) -> String {
         let mut out = String::new();
         wrap(&mut out, "", 0, &self.answer);
@@ -37,7 +37,7 @@ impl Why {
         out
     }
 
-    /// `incident 7f3a, 03:12:40`, with the day if it was not today.
+    /// Returns a heading such as `incident 7f3a, 03:12:40`, with the date if it is not today.
     fn heading(&self, cause: &Step) -> String {
         let at = cause.fact.at;
         let when = clock(at, self.zone);
@@ -65,7 +65,7 @@ impl Why {
     }
 }
 
-/// `head`, then `text` from column `indent` on, broken between words.
+/// Appends `head`, and then `text` word-wrapped from column `indent`.
 fn wrap(out: &mut String, head: &str, indent: usize, text: &str) {
     let mut line = format!("{head:<indent$}");
     let mut begun = false;
