@@ -42,8 +42,8 @@ pub struct Plan {
     pub supervisors: Vec<SupervisorPlan>,
     /// The children that are in the file but not in the tree, each with the reason.
     pub left_out: Vec<LeftOut>,
-    /// The failover settings, if the tree is a failover group that woodward's cluster places on a node. Never
-    /// set for a subtree that runs alone.
+    /// The failover settings, if the tree is a failover group that woodward's cluster places on a node. The
+    /// daemon refuses to run only a subtree of such a tree.
     pub failover: Option<Failover>,
     /// The failover settings, if Pacemaker places the tree. woodward then runs it like any other tree.
     pub pacemaker: Option<Failover>,

@@ -1,4 +1,5 @@
-//! Files that settings name, or that have them: whatever lies there holds nobody up, and any editor may have saved it.
+//! Reads settings files and the files that settings name. No such file can block the caller forever, and text
+//! may be in any encoding that editors commonly use.
 
 use std::io;
 use std::path::Path;
@@ -7,12 +8,12 @@ use std::time::Duration;
 use crate::diagnostic::encoding;
 use crate::input::{self, READ_TIMEOUT, Silence, limits};
 
-/// What stands in it.
+/// Reads a file and decodes it as text.
 pub fn text(file: &Path) -> io::Result<String> {
     encoding::decode(&read(file)?).map_err(io::Error::other)
 }
 
-/// Its bytes.
+/// Reads the bytes of a file, subject to the size limit and the read timeout.
 pub fn read(file: &Path) -> io::Result<Vec<u8>> {
     read_within(file, READ_TIMEOUT)
 }

@@ -1,4 +1,4 @@
-//! What can be set: each key with its default, its meaning and what it takes.
+//! The table of settings, with the default, description and value type of each.
 
 use std::time::Duration;
 
@@ -7,45 +7,45 @@ use serde::Deserialize;
 use crate::diagnostic::durations;
 use crate::diagnostic::quantities;
 
-/// One setting.
+/// The definition of one setting.
 #[derive(Debug)]
 pub struct Key {
-    /// Its name in files; in the environment `WOODWARD_` and this in capitals.
+    /// The name in files. The environment variable is `WOODWARD_` followed by this name in capitals.
     pub name: &'static str,
-    /// Its default as it would be written.
+    /// The default value, as it would be written.
     pub default: &'static str,
-    /// What it takes.
+    /// The type of the value.
     pub takes: Takes,
-    /// What it does, in whole sentences.
+    /// The description for users, in whole sentences.
     pub about: &'static str,
 }
 
-/// What a value may be.
+/// The type of a setting's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Takes {
-    /// An absolute path of a directory, or nothing.
+    /// The absolute path of a directory, or an empty string.
     Directory,
-    /// An absolute path of a file, or nothing.
+    /// The absolute path of a file, or an empty string.
     File,
-    /// A name, or nothing.
+    /// A name without whitespace, or an empty string.
     Name,
-    /// A name that is part of a key in the store, or nothing.
+    /// A name that can be part of an etcd key. It may be empty only if its default is.
     Id,
-    /// Any text, such as this.
+    /// Any text. The argument describes it in error messages.
     Text(&'static str),
-    /// Any of these, separated by commas.
+    /// A comma-separated list of strings. The argument describes them in error messages.
     Texts(&'static str),
-    /// An address of this host and a port.
+    /// An IP address and port to listen on.
     Listen,
-    /// Addresses of the web, or nothing; so many at most.
+    /// A list of at most this many HTTP or HTTPS URLs, which may be empty.
     Urls(usize),
-    /// One of these.
+    /// One of these keywords.
     Word(&'static [&'static str]),
-    /// Bytes, from so many to so many.
+    /// A size in bytes, within this inclusive range.
     Size(u64, u64),
-    /// A number, from this to that.
+    /// An integer within this inclusive range.
     Count(u32, u32),
-    /// A time, up to this one.
+    /// A duration up to this maximum.
     Time(Duration),
 }
 
@@ -56,7 +56,7 @@ const fn key(name: &'static str, default: &'static str, takes: Takes, about: &'s
 const M: u64 = 1 << 20;
 const G: u64 = 1 << 30;
 
-/// All keys, in the order they are shown.
+/// All settings, in display order.
 pub const KEYS: &[Key] = &[
     key(
         "trees",
@@ -239,18 +239,18 @@ pub const KEYS: &[Key] = &[
     ),
 ];
 
-/// The names of all keys.
+/// Returns the names of all settings.
 pub fn names() -> impl Iterator<Item = &'static str> + Clone {
     KEYS.iter().map(|key| key.name)
 }
 
-/// A key by its name.
+/// Returns the setting with this name.
 pub fn find(name: &str) -> Option<&'static Key> {
     KEYS.iter().find(|key| key.name == name)
 }
 
 impl Key {
-    /// Its name in the environment.
+    /// Returns the name of the setting's environment variable.
     pub fn variable(&self) -> String {
         format!("WOODWARD_{}", self.name.to_uppercase())
     }
@@ -260,7 +260,7 @@ impl Key {
         matches!(self.name, "mail_to" | "mail_from" | "sendmail" | "smtp" | "webhook")
     }
 
-    /// Whether it takes this; else why not, the part behind `KEY: `.
+    /// Checks that `text` is a valid value. The error is meant to be printed after `KEY: `.
     pub fn check(&self, text: &str) -> Result<(), String> {
         let allowed = |why: String| Err(format!("{why}; allowed: {}", self.takes.allowed()));
         match self.takes {
@@ -314,12 +314,12 @@ impl Key {
 }
 
 impl Takes {
-    /// Whether a file may have a list for it, too.
+    /// Returns whether a file may also give the value as a TOML list.
     pub fn is_list(self) -> bool {
         matches!(self, Takes::Texts(_) | Takes::Urls(_))
     }
 
-    /// What is allowed, for a person.
+    /// Returns a description of the allowed values, for error messages.
     pub fn allowed(self) -> String {
         match self {
             Takes::Directory => "an absolute path such as \"/srv/woodward\", or \"\"".to_owned(),
@@ -364,7 +364,7 @@ fn urls(text: &str) -> Vec<String> {
         text.split(|c| c == ' ' || c == ',' && !is_single).map(str::trim).filter(|part| !part.is_empty());
     let as_asked = |part: &str| {
         let bare = part.trim_end_matches('/');
-        // Behind a path the slash belongs to it: some servers know the one and not the other.
+        // A trailing slash is kept if it is part of a path, because some servers distinguish the two forms.
         let has_path = bare.split_once("://").is_some_and(|(_, rest)| rest.contains('/'));
         if has_path { part.to_owned() } else { bare.to_owned() }
     };
@@ -387,7 +387,8 @@ fn wrong_url(url: &str, is_webhook: bool) -> Option<String> {
     }
 }
 
-/// Addresses of the web, written `"http://a:2379, http://b:2379"` or as a list; without a slash behind the host.
+/// A list of URLs, written as `"http://a:2379, http://b:2379"` or as a TOML list. A slash directly after the
+/// host is removed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(from = "String")]
 pub struct Urls(pub Vec<String>);
@@ -398,17 +399,17 @@ impl From<String> for Urls {
     }
 }
 
-/// Bytes, written `"512K"`.
+/// A size in bytes, written like `"512K"`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct Size(pub u64);
 
-/// A number.
+/// A non-negative integer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct Count(pub u32);
 
-/// A time, written `"1m30s"`.
+/// A duration, written like `"1m30s"`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct Span(pub Duration);
@@ -435,7 +436,7 @@ impl TryFrom<String> for Span {
 }
 
 impl Size {
-    /// As a number of bytes in memory.
+    /// Returns the size as a `usize`, saturating if it does not fit.
     pub fn bytes(self) -> usize {
         usize::try_from(self.0).unwrap_or(usize::MAX)
     }

@@ -1,16 +1,17 @@
-//! Layers of values put over each other; each value keeps the place it comes from.
+//! Merges layers of settings, keeping the origin of each value.
 //!
-//! The merging and the typing are the `config` crate's. A build without it (no feature `config`) reads no files: what is
-//! left is defaults, environment and flags, and the last one of a key wins.
+//! The `config` crate does the merging and the conversion to types. A build without the `config` feature
+//! reads no files. It merges only the defaults, the environment and the flags, and the last value of a key
+//! wins.
 
 use super::{Setting, Settings, keys};
 
-/// The values of one place, already checked.
+/// The validated values from one source.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Layer(pub(super) Vec<Setting>);
 
-/// Lays them over each other, later ones above. The error is a mistake in this program: what a person wrote was checked
-/// before.
+/// Merges layers, with later ones taking precedence. An error is a bug in woodward, because user input has
+/// already been validated.
 pub(super) fn merge(layers: Vec<Layer>) -> Result<(Settings, Vec<Setting>), String> {
     let (settings, mut all) = merged(layers)?;
     all.sort_by_key(|setting| keys::names().position(|name| name == setting.key));

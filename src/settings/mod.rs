@@ -1,17 +1,18 @@
-//! Settings of the daemon: what a site decides once for all its trees.
+//! The daemon's settings: host-wide configuration that applies to all trees.
 //!
-//! Later places win, key by key:
+//! Each key takes its value from the last of these sources that sets it:
 //!
-//! 1. the defaults of [`keys::KEYS`];
-//! 2. `/etc/woodward/woodward.toml`, then `/etc/woodward/woodward.toml.d/*.toml` in the order of their names;
-//! 3. for users but root, whose daemon is the system's: `woodward.toml` and its drop-ins in
-//!    `$XDG_CONFIG_HOME/woodward/` (`~/.config`);
-//! 4. the environment: `WOODWARD_HISTORY_KEEP=3` is `history_keep = 3`;
-//! 5. flags: `woodward run --set history_keep=3`.
+//! 1. The defaults in [`keys::KEYS`].
+//! 2. `/etc/woodward/woodward.toml`, then `/etc/woodward/woodward.toml.d/*.toml` in name order.
+//! 3. For users other than root: `woodward.toml` and its drop-ins in `$XDG_CONFIG_HOME/woodward/` (by default
+//!    under `~/.config`). Root runs the system's daemon, so it has no personal file.
+//! 4. The environment: `WOODWARD_HISTORY_KEEP=3` sets `history_keep = 3`.
+//! 5. Flags: `woodward run --set history_keep=3`.
 //!
-//! `WOODWARD_SETTINGS=FILE` names the one file that is read instead of those of 2 and 3 (with `FILE.d/*.toml`). All
-//! files are read and checked as a whole before anything happens: unknown keys and values that cannot be read are all
-//! said, each with its place. The keeper reads none of this: it is the parent of everything.
+//! `WOODWARD_SETTINGS=FILE` replaces sources 2 and 3 with that file and `FILE.d/*.toml`.
+//!
+//! All sources are read and checked before anything starts, and every unknown key and invalid value is
+//! reported with its position. The keeper, which is the parent of all other processes, reads no settings.
 
 pub mod file;
 pub mod keys;
@@ -28,122 +29,122 @@ use serde::{Deserialize, Serialize};
 use crate::secrets;
 pub use read::{Flag, Sources};
 
-/// The settings, typed. Sizes in bytes.
+/// The typed values of all settings. Sizes are in bytes.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Settings {
-    /// Directory of the tree files that run when none is named.
+    /// The directory of the tree files that run when no file is named.
     pub trees: PathBuf,
-    /// Directory of sockets and run state; empty: by user.
+    /// The directory for sockets and run state. If empty, the default depends on the user.
     pub runtime_directory: PathBuf,
-    /// Directory of histories; empty: by user.
+    /// The directory for the history. If empty, the default depends on the user.
     pub state_directory: PathBuf,
-    /// Whose members may talk to the daemon besides its user and root; empty: nobody.
+    /// The Unix group that may use the socket, in addition to root and the daemon's user. Empty for none.
     pub socket_group: String,
-    /// How facts and lines look on the console.
+    /// The format of events and service output on the console.
     pub format: Format,
-    /// Whether the journal is written.
+    /// Whether to write to the systemd journal.
     pub journal: Journal,
-    /// woodward's own diagnostics that are said.
+    /// The lowest severity of woodward's own diagnostics that is logged.
     pub log_level: Level,
-    /// Bytes of one file of the history.
+    /// The size at which a history file is rotated.
     pub history_max_size: keys::Size,
-    /// Old files of the history kept.
+    /// The number of rotated history files to keep.
     pub history_keep: keys::Count,
-    /// Bytes of facts in memory, all paths together.
+    /// The memory for recent events, for all paths together.
     pub memory_facts: keys::Size,
-    /// Facts in memory for each path.
+    /// The number of recent events kept in memory for each path.
     pub memory_facts_per_child: keys::Count,
-    /// Bytes of lines in memory for each child.
+    /// The memory for the recent output of each service.
     pub memory_lines: keys::Size,
-    /// Bytes that may wait for each of disk, journal and console.
+    /// The size of the write queue for each of the disk, the journal and the console.
     pub memory_queue: keys::Size,
-    /// What runs and stands in no tree is killed when it has not stopped after this time.
+    /// How long a running service that is in no tree gets to stop before it is killed.
     pub evict_within: keys::Span,
-    /// Whether `woodward chaos` may do harm here.
+    /// Whether `woodward chaos` may inject faults.
     pub chaos: Chaos,
-    /// Longest that the end of the daemon waits for disk, journal and console.
+    /// How long an exiting daemon waits for pending writes to the disk, the journal and the console.
     pub flush_within: keys::Span,
-    /// Name of this node in its cluster; empty: the host's. See [`Settings::node`].
+    /// The name of this node in its cluster. If empty, the host name is used; see [`Settings::node`].
     pub node: String,
-    /// First part of the cluster's keys in the store.
+    /// The prefix of the cluster's keys in etcd.
     pub cluster: String,
-    /// Members of etcd; none: no cluster.
+    /// The URLs of the etcd members. If empty, this node is not in an etcd cluster.
     pub etcd: keys::Urls,
-    /// Who logs in to etcd; empty: nobody.
+    /// The user name for etcd. If empty, woodward does not log in.
     pub etcd_user: String,
-    /// The password of that user is this file's first line.
+    /// The file whose first line is the password of `etcd_user`.
     pub etcd_password_file: PathBuf,
-    /// Certificates that etcd's must be signed by; empty: the system's.
+    /// The CA certificates for verifying etcd. If empty, the system's are used.
     pub etcd_ca: PathBuf,
-    /// Certificate shown to etcd; empty: none.
+    /// The client certificate for etcd. Empty for none.
     pub etcd_certificate: PathBuf,
-    /// Its key.
+    /// The private key for `etcd_certificate`.
     pub etcd_key: PathBuf,
-    /// Who is told of moves, separated by commas; empty: nobody.
+    /// The email addresses that receive alerts, separated by commas. Empty for none.
     pub mail_to: String,
-    /// Whose mail that is; empty: woodward's at this host.
+    /// The sender of alert emails. If empty, it is woodward at this host.
     pub mail_from: String,
-    /// Program that sends mail.
+    /// The program that sends email.
     pub sendmail: PathBuf,
-    /// A mail server in its place; empty: none.
+    /// An SMTP server to use instead of `sendmail`. Empty for none.
     pub smtp: String,
-    /// Where moves are posted to; none: nowhere.
+    /// The URL to which alerts are posted. Empty for none.
     pub webhook: keys::Urls,
-    /// Device that resets this host past the deadline; empty: none.
+    /// The watchdog device that resets this host if services outlive its lease. Empty for none.
     pub watchdog_device: PathBuf,
-    /// Where the web console listens.
+    /// The address on which the web console listens.
     pub web_listen: std::net::SocketAddr,
-    /// What browsers call its host, separated by commas.
+    /// The host names under which browsers may reach the web console, separated by commas.
     pub web_names: String,
-    /// Who may log in to it; empty: by user.
+    /// The file of web console accounts. If empty, the default depends on the user.
     pub web_accounts: PathBuf,
-    /// Certificate that it shows; empty: it speaks http.
+    /// The TLS certificate of the web console. If empty, it uses plain HTTP.
     pub web_certificate: PathBuf,
-    /// Its key.
+    /// The private key for `web_certificate`.
     pub web_key: PathBuf,
-    /// Header in which a proxy says who it is; empty: there is none.
+    /// The header in which a reverse proxy passes the user's name. If empty, no proxy is trusted.
     pub web_proxy_header: String,
-    /// What the proxy proves itself with is this file's first line.
+    /// The file whose first line is the secret that authenticates the reverse proxy.
     pub web_proxy_secret: PathBuf,
 }
 
-/// How facts and lines look on woodward's own standard output and error.
+/// The format of events and service output on woodward's own standard output and standard error.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Format {
-    /// The path in front.
+    /// Plain text, with the child's path before each line.
     #[default]
     Text,
-    /// One object a line.
+    /// One JSON object per line.
     Json,
 }
 
-/// Whether the journal is written.
+/// Whether to write to the systemd journal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Journal {
-    /// If there is one when the daemon starts.
+    /// Write to it if it is available when the daemon starts.
     #[default]
     Auto,
-    /// It is, whether it is there yet or not.
+    /// Write to it, even if it is not available yet.
     On,
-    /// It is not.
+    /// Never write to it.
     Off,
 }
 
-/// Whether `woodward chaos` may do harm to what runs here.
+/// Whether `woodward chaos` may inject faults into this daemon's services.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Chaos {
-    /// It may not.
+    /// Fault injection is refused.
     #[default]
     Off,
-    /// It may.
+    /// Fault injection is allowed.
     On,
 }
 
-/// From which weight on woodward's own diagnostics are said.
+/// The lowest severity of woodward's own diagnostics that is logged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[allow(missing_docs, reason = "the names are the documentation")]
@@ -158,7 +159,7 @@ pub enum Level {
 }
 
 impl Default for Settings {
-    /// The defaults, whatever this host says.
+    /// Returns the built-in defaults, ignoring this host's files and environment.
     fn default() -> Settings {
         match layers::merge(vec![read::defaults()]) {
             Ok((settings, _)) => settings,
@@ -168,25 +169,26 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// The time of a [`keys::Span`] key, for those who need it.
+    /// Returns the `evict_within` setting as a duration.
     pub fn evict_within(&self) -> Duration {
         self.evict_within.0
     }
 
-    /// This node's name in its cluster, on a host of this name.
+    /// Returns this node's name in its cluster: the `node` setting, or `host` if that is empty.
     pub fn node<'s>(&'s self, host: &'s str) -> &'s str {
         if self.node.is_empty() { host } else { &self.node }
     }
 }
 
-/// One value and where it comes from.
+/// The value of one setting and its origin.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Setting {
-    /// Key.
+    /// The name of the setting.
     pub key: String,
-    /// As it is written; empty: not set.
+    /// The value as it was written. It is empty if the setting is not set.
     pub value: String,
-    /// `default`, `/etc/woodward/woodward.toml:3`, `WOODWARD_HISTORY_KEEP`, `--set`.
+    /// The source of the value, such as `default`, `/etc/woodward/woodward.toml:3`, `WOODWARD_HISTORY_KEEP`
+    /// or `--set`.
     pub origin: String,
 }
 
@@ -204,12 +206,12 @@ impl Setting {
     }
 }
 
-/// Settings that were read, each with its origin.
+/// The result of loading the settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Loaded {
-    /// Typed.
+    /// The typed values.
     pub settings: Settings,
-    /// As they were written, in the order of [`keys::KEYS`].
+    /// The values as they were written, with their origins, in the order of [`keys::KEYS`].
     pub said: Vec<Setting>,
     /// Warnings about environment variables that only look like settings, and about invalid alert settings.
     pub doubtful: Vec<String>,
@@ -222,21 +224,22 @@ impl Loaded {
     }
 }
 
-/// Settings that cannot be used: everything that is wrong with them, one a line, each with its place.
+/// The error for invalid settings. It has one message for each problem, with its position.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", .0.join("\n"))]
 pub struct Refused(pub Vec<String>);
 
-/// Reads the settings of this process: its user's files, its environment, and these flags.
+/// Loads the settings of this process from its user's files, its environment and `flags`.
 pub fn load(flags: &[Flag]) -> Result<Loaded, Refused> {
     load_from(&Sources::here(), flags)
 }
 
-/// Its name in version 0.1.
+/// The name of [`Setting`] in version 0.1.
 #[doc(hidden)]
 pub use Setting as Said;
 
-/// Settings as they once were said; `None`: they make no sense to this version.
+/// Rebuilds the settings from a saved [`Loaded::said`], skipping keys and values that this version rejects.
+/// Returns `None` if the rest cannot be used.
 pub fn again(all: &[Setting]) -> Option<Loaded> {
     let known = all
         .iter()
@@ -246,7 +249,7 @@ pub fn again(all: &[Setting]) -> Option<Loaded> {
     Some(Loaded { settings, said: all, doubtful: Vec::new() })
 }
 
-/// Reads the settings there are in `sources`.
+/// Loads the settings from `sources` and `flags`.
 pub fn load_from(sources: &Sources, flags: &[Flag]) -> Result<Loaded, Refused> {
     let (layers, doubtful) = sources.layers(flags)?;
     let (settings, all) = layers::merge(layers).map_err(|why| Refused(vec![why]))?;

@@ -1,4 +1,4 @@
-//! From files, environment and flags to layers of checked values; everything that is wrong is said.
+//! Reads files, the environment and flags into layers of validated values, and collects every problem.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -9,17 +9,17 @@ use crate::diagnostic::nearest;
 #[cfg(feature = "config")]
 use crate::diagnostic::{encoding, source::is_toml};
 
-/// `--set KEY=VALUE`: key and value.
+/// The key and value of a `--set KEY=VALUE` flag.
 pub type Flag = (String, String);
 
-/// Names of the environment that are woodward's and no settings.
+/// The `WOODWARD_*` variables that are not settings, without their prefix.
 const OTHERS: [&str; 9] =
     ["SETTINGS", "SOCKET", "PATH", "CHILD", "GENERATION", "INCIDENT", "EPOCH", "SEQ", "GROUP"];
 
 /// Starts the warning about an alert setting that is invalid.
 pub(super) const IGNORED: &str = "ignoring an invalid alert setting: ";
 
-/// What is wrong with the settings.
+/// The problems that were found in the settings.
 #[derive(Default)]
 struct Problems {
     fatal: Vec<String>,
@@ -41,19 +41,20 @@ impl Problems {
     }
 }
 
-/// Where settings are looked for.
+/// The sources from which settings are read.
 #[derive(Clone, Debug, Default)]
 pub struct Sources {
-    /// Files, first to last; each with the drop-ins in the directory `FILE.d`. What is not there is not there.
+    /// The files, in order of increasing precedence. Each is followed by its drop-ins in `FILE.d`. Missing
+    /// files are skipped.
     pub files: Vec<PathBuf>,
-    /// A file that was named and has to be there; `files` are not looked at then.
+    /// An explicitly named file, which must exist. If it is set, `files` is ignored.
     pub named: Option<PathBuf>,
-    /// Variables of the environment.
+    /// The environment variables.
     pub environment: BTreeMap<String, String>,
 }
 
 impl Sources {
-    /// Of this process.
+    /// Returns the sources for the current process and its user.
     pub fn here() -> Sources {
         let from = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
         let mut files = vec![PathBuf::from("/etc/woodward/woodward.toml")];
@@ -68,7 +69,8 @@ impl Sources {
         Sources { files, named: from("WOODWARD_SETTINGS"), environment }
     }
 
-    /// The layers, lowest first, and hints about variables that are no settings though they look like it.
+    /// Returns the layers in order of increasing precedence, and warnings about misspelled variables and
+    /// ignored alert settings.
     pub(super) fn layers(&self, flags: &[Flag]) -> Result<(Vec<Layer>, Vec<String>), Refused> {
         let mut wrong = Problems::default();
         let mut layers = vec![defaults()];
@@ -136,7 +138,7 @@ impl Sources {
     }
 }
 
-/// What holds where nobody says anything.
+/// Returns the built-in default of every setting.
 pub(super) fn defaults() -> Layer {
     Layer(keys::KEYS.iter().map(|key| setting(key.name, key.default, "default")).collect())
 }
@@ -158,14 +160,14 @@ fn of_flags(flags: &[Flag], wrong: &mut Problems) -> Layer {
     layer
 }
 
-/// An unknown key, what it might be, and what there is.
+/// Returns the message for an unknown key, with a suggestion and the list of valid keys.
 fn unknown(name: &str) -> String {
     let near = nearest(name, keys::names()).map(|near| format!(", did you mean `{near}`?"));
     let all: Vec<&str> = keys::names().collect();
     format!("unknown key `{name}`{}; allowed: {}", near.unwrap_or_default(), all.join(", "))
 }
 
-/// The values of one file; `None`: it is not there.
+/// Reads the settings in one file. Returns `None` if the file is missing or cannot be parsed.
 #[cfg(feature = "config")]
 fn of_file(file: &std::path::Path, must_be_there: bool, wrong: &mut Problems) -> Option<Layer> {
     use toml::de::{DeTable, DeValue};
@@ -209,7 +211,7 @@ fn of_file(file: &std::path::Path, must_be_there: bool, wrong: &mut Problems) ->
         ));
     }
     if !errors.is_empty() {
-        // What else it says is not known.
+        // After a syntax error, the other values in the file cannot be trusted.
         return None;
     }
     let mut entries: Vec<_> = table.get_ref().iter().collect();

@@ -56,7 +56,7 @@ fn later_places_win_and_every_value_says_where_it_is_from() {
     assert_eq!(loaded.settings.memory_queue.bytes(), 3 << 20);
     assert_eq!(loaded.said.len(), keys::KEYS.len());
 
-    // One file that is named is the only one.
+    // An explicitly named file replaces all other files.
     let sources = Sources { named: Some(own.clone()), ..sources };
     let loaded = load_from(&sources, &[]).expect("all is right");
     assert_eq!(origin(&loaded, "history_keep"), ("7", "default"));

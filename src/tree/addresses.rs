@@ -1,15 +1,16 @@
-//! Addresses that `ready` and `health` ask: what could never answer is refused before anybody waits for it.
+//! Validates and normalizes the addresses of `ready` and `health` probes. An address that could never respond
+//! is reported before a service waits for it.
 
 use crate::diagnostic::quantities::Misread;
 
-/// What `tcp` takes.
+/// The allowed form of `tcp`, for error messages.
 pub const TCP: &str = "\"host:port\", such as \"127.0.0.1:8080\", \"localhost:8080\", \"[::1]:8080\"";
-/// What `http` takes.
+/// The allowed form of `http`, for error messages.
 pub const HTTP: &str = "\"http://host:port/path\", such as \"http://127.0.0.1:8080/health\"";
-/// What `corbaloc` takes.
+/// The allowed form of `corbaloc`, for error messages.
 pub const CORBALOC: &str = "\"corbaloc::host:port/KEY\"";
 
-/// `127.0.0.1:8080`, as it is asked: a port alone, or an address for listening, means this host.
+/// Normalizes a TCP address to `host:port`. A port on its own, or a wildcard such as `*:80`, means 127.0.0.1.
 pub fn tcp(text: &str) -> Result<String, Misread> {
     let wrong = |what: &str| Misread::new(format!("\"{text}\" {what}"));
     if let Some(address) = text.strip_prefix("tcp://") {
@@ -32,7 +33,7 @@ pub fn tcp(text: &str) -> Result<String, Misread> {
     }
 }
 
-/// `http://127.0.0.1:8080/health`, as it is asked; the port may be missing.
+/// Normalizes a URL to the form `http://127.0.0.1:8080/health`. The port is optional.
 pub fn http(text: &str) -> Result<String, Misread> {
     let wrong = |what: &str| Misread::new(format!("\"{text}\" {what}"));
     let parts = |rest: &str| {
@@ -90,7 +91,7 @@ fn is_host(host: &str) -> bool {
     labels().all(is_label)
 }
 
-/// `corbaloc::127.0.0.1:3000/Manager`.
+/// Validates a CORBA address such as `corbaloc::127.0.0.1:3000/Manager`.
 pub fn corbaloc(text: &str) -> Result<String, Misread> {
     let hosts = text.strip_prefix("corbaloc:").and_then(|rest| rest.split_once('/')).map(|(hosts, _)| hosts);
     match hosts {

@@ -1,4 +1,5 @@
-//! What `check` says beyond errors: trees that can be run, but probably do not do what is wanted.
+//! Produces the warnings of `check`: about trees that can run but probably do not do what their author
+//! intends.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -25,7 +26,7 @@ use crate::plan::patience;
 use crate::plan::programs::Executor;
 use crate::plan::{KillMode, WorkerPlan};
 
-/// Warnings about a supervisor and its children.
+/// Warns about a supervisor and its children.
 pub fn supervisor(
     report: &mut Report,
     written: &Table,
@@ -42,7 +43,7 @@ pub fn supervisor(
         }
     }
     for (what, (made, more)) in alike {
-        let whom = if more == 0 { made.path.clone() } else { format!("{} (as {more} more)", made.path) };
+        let whom = if more == 0 { made.path.clone() } else { format!("{} (and {more} more)", made.path) };
         report.warning(made.span, what).about(&whom);
     }
     let restarted = made.iter().filter(|made| {
@@ -54,7 +55,7 @@ pub fn supervisor(
     if spec.strategy == Strategy::OneForOne && spec.intensity > 0 && restarted > spec.intensity as usize {
         let span = settings.span("intensity").unwrap_or(written.span);
         let message = format!(
-            "{path} would give up if all its {restarted} services crashed once within {}: intensity is {}",
+            "{path} would give up if all its {restarted} services crashed once within {}: its restart limit (intensity) is {}",
             durations::show(Duration::from_secs(spec.period.into())),
             spec.intensity
         );
@@ -93,7 +94,7 @@ fn time(shutdown: Shutdown) -> Option<Duration> {
     if let Shutdown::Time(time) = shutdown { Some(time) } else { None }
 }
 
-/// A limit that is never reached, or at once.
+/// Returns a warning if the child's restart limit can never be exceeded, or is exceeded almost immediately.
 fn limit(spec: &spec::Supervisor, made: &Made, otp: bool) -> Option<String> {
     let patience = patience::of(spec, &made.child)?;
     let parks = match &made.child.kind {
@@ -112,7 +113,7 @@ fn limit(spec: &spec::Supervisor, made: &Made, otp: bool) -> Option<String> {
     hasty.then(|| format!("would {end} {after} after its first crash"))
 }
 
-/// Warnings about a worker.
+/// Warns about a service.
 pub fn worker(report: &mut Report, own: &Table, settings: &Settings, plan: &WorkerPlan, mode: Mode) {
     environment_names(report, own);
     let span = settings.span("command").unwrap_or(own.span);
@@ -156,7 +157,7 @@ pub fn worker(report: &mut Report, own: &Table, settings: &Settings, plan: &Work
     }
 }
 
-/// `$NAME` as a shell would take it.
+/// Returns whether `text` contains a `$NAME` that a shell would expand.
 fn names_a_variable(text: &str) -> bool {
     text.match_indices('$')
         .any(|(at, _)| text[at + 1..].starts_with(|c: char| c.is_ascii_alphabetic() || c == '_'))
@@ -171,7 +172,7 @@ fn environment_names(report: &mut Report, table: &Table) {
     }
 }
 
-/// What this host lacks.
+/// Reports the programs, users, groups and directories that the service needs and this host lacks.
 fn host(report: &mut Report, settings: &Settings, plan: &WorkerPlan) {
     let commands =
         [("command", Some(&plan.command)), ("command_on_restart", plan.command_on_restart.as_ref())];

@@ -1,7 +1,8 @@
-//! `container`: an image, or a directory with a root file system, in which the command of a worker runs.
+//! Reads and checks the `container` table, which names an image or a root directory in which a service's
+//! command runs.
 //!
-//! The keys of a service say the same of one in a container, and are handed to the engine; what an engine cannot do is
-//! refused here.
+//! The ordinary keys of a service keep their meaning in a container and are passed to the container runtime.
+//! This module rejects the keys that the chosen runtime does not support.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -19,12 +20,13 @@ use crate::plan::WorkerPlan;
 use crate::plan::container::{Container, Engine, Root, is_engines};
 use crate::plan::programs::{self, DEFAULT_PATH};
 
-/// Keys of a service that docker has nothing for.
+/// The service keys that Docker does not support.
 const NOT_FOR_DOCKER: &[&str] = &["umask", "nice", "listen"];
-/// Keys of `container` that mean nothing to what only starts a directory.
+/// The `container` keys that crun and runc do not support.
 const NOT_FOR_RUNTIMES: &[&str] = &["ports", "options"];
 
-/// What is written, if it is complete; and the environment of the engine.
+/// Returns the service's container and the environment of its runtime, or `None` if there is no complete
+/// `container` table. `own` is woodward's environment.
 pub fn read(
     settings: &Settings,
     own: &BTreeMap<String, String>,
@@ -42,7 +44,7 @@ pub fn read(
         .collect();
     let mut variables = Vec::new();
     for (name, (value, from)) in environment.iter().filter(|(_, (_, from))| named || *from != From::Own) {
-        // A value in the environment is in no list of processes.
+        // Values are passed through the environment where possible, to keep them out of process listings.
         if is_engines(name) {
             variables.push(format!("{name}={value}"));
         } else {
@@ -54,7 +56,7 @@ pub fn read(
     let mut options = list("options");
     let signal = settings.table("stop").and_then(|stop| stop.get("signal"));
     if let Some(Typed::Signal(signal)) = signal.filter(|_| !engine.is_runtime()) {
-        // Else it is that of the image.
+        // Without this option, the runtime would use the image's stop signal.
         options.insert(0, format!("--stop-signal={signal}"));
     }
     let container = Container {
@@ -72,7 +74,7 @@ pub fn read(
     Some((container, engines))
 }
 
-/// The one that is written, else the first that is here and can do it.
+/// Returns the configured runtime, or else the first installed one that supports the service's keys.
 fn engine(settings: &Settings, table: &Settings, own: &BTreeMap<String, String>) -> Engine {
     let path = own.get("PATH").map_or(DEFAULT_PATH, String::as_str);
     let here = |engine: &Engine| programs::search(engine.name(), path, Path::new(""), None).is_ok();
@@ -89,7 +91,8 @@ fn engine(settings: &Settings, table: &Settings, own: &BTreeMap<String, String>)
     written.or_else(|| Engine::ALL.into_iter().filter(fits).find(here)).unwrap_or(Engine::Podman)
 }
 
-/// What holds for a worker that is a container. `own` is what stands at the worker itself.
+/// Checks the keys of a service that runs in a container. `own` is the service's table without inherited
+/// keys.
 pub fn check(vars: &mut Variables, own: &Table, settings: &Settings, path: &str) {
     let (Some(table), Some(span)) = (settings.table("container"), settings.span("container")) else { return };
     let mut refuse = |span: Span, message: &str, hint: &str| {
@@ -126,7 +129,7 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &Settings, path: &str)
     match written {
         Some(engine) if engine.is_runtime() => {
             let name = engine.name();
-            let hint = "engine = \"podman\" or \"docker\"";
+            let hint = "set engine = \"podman\" or \"docker\"";
             if table.get("image").is_some() {
                 let hint = "set rootfs = \"DIRECTORY\" for a directory with a root file system, or engine = \"podman\" or \"docker\"";
                 refuse(at("image"), &format!("{name} does not support images"), hint);
@@ -189,7 +192,8 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &Settings, path: &str)
     }
 }
 
-/// A node that loses a tree kills its processes, and those of docker's containers belong to docker.
+/// Rejects Docker containers in a failover group. A node that loses the group kills its processes, but a
+/// Docker container's processes belong to the Docker daemon.
 pub fn stays_on_its_node(reader: &mut Reader, tree: &Table) {
     let Some(entry) = tree.entry("failover") else { return };
     let by_docker = |worker: &&WorkerPlan| {
@@ -204,9 +208,10 @@ pub fn stays_on_its_node(reader: &mut Reader, tree: &Table) {
     }
 }
 
-/// What this host lacks, and what the engine itself needs.
+/// Warns about what the container needs and this host lacks, and about a memory limit that is too low for the
+/// runtime.
 pub fn advise(report: &mut Report, settings: &Settings, plan: &WorkerPlan) {
-    /// While podman starts a container it needs about 40 MB.
+    /// The lowest `memory_max` without a warning. Podman needs about 40 MB while it starts a container.
     const ENGINES: u64 = 64 << 20;
     let (Some(container), Some(table)) = (&plan.container, settings.table("container")) else { return };
     let Some(span) = settings.span("container") else { return };
@@ -232,6 +237,6 @@ pub fn advise(report: &mut Report, settings: &Settings, plan: &WorkerPlan) {
         && max < ENGINES
         && !container.engine.is_runtime()
     {
-        report.warning(span, format!("{engine} itself may need more than that to start the container"));
+        report.warning(span, format!("{engine} itself may need more memory than `memory_max` to start the container"));
     }
 }

@@ -1,7 +1,10 @@
-//! From values as written to typed settings, driven by the tables of [`super::keys`]. Nothing stops at the first error.
+//! Decodes raw TOML values into typed values, according to the tables in [`super::keys`]. Decoding continues
+//! after an error.
 //!
-//! A table is decoded twice: as written, looking only at what is literally there (so that children which are left out
-//! are checked too), and once per planned child, after inheritance, with variables replaced.
+//! Each table is decoded twice:
+//!
+//! 1. As it is written, checking only literal values, so that children that are left out are checked too.
+//! 2. Once for each planned child, after inheritance and with its variables substituted.
 
 use woodward_engine::spec::Status;
 
@@ -19,18 +22,18 @@ use crate::diagnostic::quantities::{self, Misread};
 use crate::diagnostic::source::Span;
 use crate::plan::command_line;
 
-/// A place in a file whose keys are being decoded.
+/// The section of a file that is being decoded.
 #[derive(Clone, Copy, Debug)]
 pub struct At<'a> {
-    /// What it takes.
+    /// The keys that the section allows.
     pub keys: Keys,
-    /// Its name in messages: a path, or a path and a table.
+    /// The section's name in messages: a path, or a table and a path.
     pub name: &'a str,
-    /// The place around it, whose keys may stand here by mistake.
+    /// The keys of the enclosing section, which users may put here by mistake.
     pub around: Option<Keys>,
 }
 
-/// Decodes a table.
+/// Decodes a table. Unknown keys and invalid values are reported and omitted.
 pub fn table(vars: &mut Variables, table: &Table, at: At<'_>, context: &Context<'_>) -> Settings {
     let mut settings = Settings::default();
     for entry in &table.entries {
@@ -67,7 +70,8 @@ fn unknown(vars: &mut Variables, table: &Table, written: &str, span: Span, at: A
             || hints::key(written, keys::names(at.keys)).map(|name| format!("did you mean `{name}`?"));
         needless.or_else(meant)
     };
-    // All keys of a table, as of `ready`, help; those of a child fill a page.
+    // Listing the allowed keys helps for a small table such as `ready`, but those of a child would fill a
+    // page.
     let names: Vec<&str> = keys::names(at.keys).collect();
     let allowed = (hint.is_none() && names.len() <= 16).then(|| names.join(", "));
     let error = vars.report.error(span, format!("unknown key `{written}`"));
@@ -77,7 +81,8 @@ fn unknown(vars: &mut Variables, table: &Table, written: &str, span: Span, at: A
     }
 }
 
-/// Decodes one value. `None`: reported, or not to be looked at in this mode, or read elsewhere.
+/// Decodes one value. Returns `None` if the value is invalid and has been reported, is skipped in this mode,
+/// or is read by another module.
 pub fn value(
     vars: &mut Variables,
     key: &Key,
@@ -157,7 +162,7 @@ struct Decoder<'d, 'c> {
 }
 
 impl Decoder<'_, '_> {
-    /// Reports that the value does not fit.
+    /// Reports an invalid value and returns `None`.
     fn wrong<T>(&mut self, message: &str, hint: &str) -> Option<T> {
         let message = format!("`{}` {message}", self.key.name);
         let diagnostic = self.vars.report.error(self.value.span, message);
@@ -167,7 +172,7 @@ impl Decoder<'_, '_> {
         None
     }
 
-    /// Reports a value of another kind.
+    /// Reports a value of the wrong type and returns `None`.
     fn wants<T>(&mut self, what: &str, hint: &str) -> Option<T> {
         let message = format!("expects {what}, not {}", self.value.kind());
         self.wrong(&message, hint)
@@ -181,7 +186,7 @@ impl Decoder<'_, '_> {
         }
     }
 
-    /// A string in a notation of its own.
+    /// Decodes a value that has its own syntax, such as a size, using the parser `read`.
     fn read<T>(&mut self, read: impl Fn(&str) -> Result<T, Misread>, what: &str) -> Option<T> {
         let written = match &self.value.data {
             Data::Text(_) => self.text()?,
@@ -200,13 +205,14 @@ impl Decoder<'_, '_> {
         }
     }
 
-    /// Reports what a notation does not allow.
+    /// Reports a parse error with its suggestion.
     fn misread(&mut self, span: Span, misread: &Misread) -> &mut Diagnostic {
         let message = format!("`{}`: {}", self.key.name, misread.message);
         self.vars.report.error(span, message).maybe_hint(misread.remedy())
     }
 
-    /// An address that can be asked. One that cannot is no reason to refuse what may run by it already.
+    /// Decodes the address of a probe. An invalid address is an error only in strict mode, because services
+    /// may already be running from this tree.
     fn address(&mut self, read: impl Fn(&str) -> Result<String, Misread>, what: &str) -> Option<Typed> {
         let written = match &self.value.data {
             Data::Text(_) => self.text()?,
@@ -356,7 +362,7 @@ impl Decoder<'_, '_> {
             {
                 return u32::try_from(number).ok().map(Typed::Mask);
             }
-            // 22 is meant as it stands; 18 is what a program prints for it.
+            // The user may mean the digits as octal (22), or may have copied a decimal value (18 for 0022).
             let written = self.vars.report.sources.text(self.value.span).to_owned();
             let is_octal = |text: &String| quantities::octal(text).is_ok();
             let meant = Some(format!("{written:0>4}")).filter(is_octal).or(Some(format!("{number:04o}")));
@@ -370,7 +376,7 @@ impl Decoder<'_, '_> {
         let text = match &self.value.data {
             Data::Text(_) => self.text()?,
             Data::Integer(number) => number.to_string(),
-            _ => return self.wants("the name of a signal", "such as \"SIGTERM\""),
+            _ => return self.wants("the name of a signal", "use a name such as \"SIGTERM\""),
         };
         self.signal_named(self.value.span, &text).map(Typed::Signal)
     }
@@ -431,7 +437,7 @@ impl Decoder<'_, '_> {
         if let Data::Integer(number) = self.value.data {
             return match u64::try_from(number) {
                 Ok(number) => Some(Typed::Rlimit(number, number)),
-                Err(_) => self.wrong("cannot be negative", "\"infinity\""),
+                Err(_) => self.wrong("cannot be negative", "use \"infinity\" for no limit"),
             };
         }
         let what = "a number, a size such as \"10M\", \"infinity\", or \"soft:hard\"";
@@ -457,7 +463,7 @@ impl Decoder<'_, '_> {
             _ => return self.wants("a command: a string or a list of strings", ""),
         };
         if value.list().is_some() && words.first().is_some_and(|program| is_line(program)) {
-            let message = format!("`{}` names a program called {}", self.key.name, quoted(&words[0]));
+            let message = format!("`{}` would run a program named {}: a list element is not split at spaces", self.key.name, quoted(&words[0]));
             let lines = matches!(self.key.kind, Kind::Commands) && words.iter().all(|word| is_line(word));
             let hint = match &words[..] {
                 [line] => quoted(line),
@@ -508,7 +514,7 @@ impl Decoder<'_, '_> {
         all
     }
 
-    /// How a command is written that needs a shell because of this piece of it.
+    /// Returns a hint on how to rewrite a command that needs a shell because of `piece`.
     fn for_a_shell(&self, command: &str, piece: &str) -> String {
         let variable = if piece == "~" { Some("HOME") } else { piece.strip_prefix('$') };
         if let Some(name) = variable.filter(|name| self.vars.environment.contains_key(*name)) {
@@ -517,7 +523,7 @@ impl Decoder<'_, '_> {
         if piece.contains('=') {
             return format!("write env {piece}");
         }
-        // A shell that becomes the program passes signals on by itself.
+        // With `exec`, the program replaces the shell and receives signals directly.
         let several = command.contains(['|', '&', ';', '(', '`']);
         let exec = if several { "" } else { "exec " };
         format!("write [\"sh\", \"-c\", {}]", quoted(&format!("{exec}{command}")))
@@ -584,7 +590,7 @@ impl Decoder<'_, '_> {
         let Some(written) = value.table() else {
             let message = format!("`{}` expects a table, not {}", self.key.name, value.kind());
             let meant = tables::meant(self.key.name, value);
-            // One of a list stands in brackets already.
+            // An element of a list is already inside brackets.
             let meant = meant.map(|table| table.trim_matches(['[', ']']).to_owned());
             self.vars
                 .report
@@ -599,7 +605,7 @@ impl Decoder<'_, '_> {
         Some(settings)
     }
 
-    /// What holds between the keys of one table.
+    /// Checks the rules that relate the keys of one table.
     fn rules(&mut self, written: &Table, settings: &Settings) {
         let whole = self.context.mode != Mode::Literal;
         if matches!(self.key.name, "ready" | "health") {
@@ -636,12 +642,13 @@ impl Decoder<'_, '_> {
         if let (Some(first), Some(max)) = (settings.duration("first"), settings.duration("max"))
             && first > max
         {
-            self.wrong::<()>("has a `first` delay above its `max`", "");
+            self.wrong::<()>("has a `first` delay that is longer than its `max`", "");
         }
     }
 }
 
-/// TOML would let through what was meant for the table above: a key that stands below a header by mistake.
+/// Reports keys of the enclosing section that are below this table's header by mistake. TOML itself would
+/// accept them.
 pub fn below_a_table(vars: &mut Variables, table: &Table, around: Keys) {
     let header = vars.report.sources.text(table.span).to_owned();
     for entry in table.entries.iter().filter(|_| header.starts_with('[')) {
@@ -653,20 +660,21 @@ pub fn below_a_table(vars: &mut Variables, table: &Table, around: Keys) {
     }
 }
 
-/// A whole command line, where a program is named: `"mkdir -p /srv"`. A path may have blanks in it, and the first word in a
-/// container may be an option for the program of the image.
+/// Returns whether a program name looks like a whole command line, such as `"mkdir -p /srv"`. Paths are
+/// exempt because they may contain spaces. So are options, which may be the first argument for a container
+/// image's program.
 fn is_line(program: &str) -> bool {
     program.trim().contains(char::is_whitespace) && !program.starts_with(['/', '.', '-'])
 }
 
-/// A command line as a list.
+/// Returns a command line as a TOML list of arguments.
 fn listed(line: &str) -> String {
     let words = command_line::split(line).map(|words| words.into_iter().map(|word| word.text).collect());
     let words = words.unwrap_or_else(|_| ["sh", "-c", line].map(str::to_owned).to_vec());
     format!("[{}]", words.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(", "))
 }
 
-/// Whether a string may be an id.
+/// Checks that a string is a valid ID.
 pub fn check_id(id: &str) -> Result<(), String> {
     let fits = |c: char| c.is_ascii_alphanumeric() || "_.:@-".contains(c);
     match id.chars().find(|c| !fits(*c)) {
@@ -676,7 +684,7 @@ pub fn check_id(id: &str) -> Result<(), String> {
     }
 }
 
-/// A string that is one `${...}` and nothing else.
+/// Returns whether `text` consists of exactly one `${...}`.
 pub fn is_one_variable(text: &str) -> bool {
     text.starts_with("${") && command_line::end_of_variable(text, 0) == Some(text.len())
 }

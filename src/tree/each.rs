@@ -1,4 +1,4 @@
-//! `each`: the items for which one entry makes one child after the other.
+//! Expands `each`, which turns one child table into one child per item.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +10,11 @@ use crate::diagnostic::encoding;
 use crate::diagnostic::source::Span;
 use crate::input::limits::CHILDREN;
 
-/// An item: `${x}`, and `${x.field}`.
+/// The values of one item: `${x}`, and the fields `${x.field}`.
 type Row = (Option<Datum>, BTreeMap<String, Datum>);
 
-/// The items of an `each`, each with those of the enclosing ones.
+/// Returns one list for each item of `each`. Each list has the items of the enclosing `each` keys, followed
+/// by that item.
 pub fn items(vars: &mut Variables, each: &Value, table: &Table, level: &Level) -> Vec<Vec<Item>> {
     let Some(entry) = each.table().filter(|each| each.entries.len() == 1).map(|each| each.entries[0].clone())
     else {
@@ -22,7 +23,7 @@ pub fn items(vars: &mut Variables, each: &Value, table: &Table, level: &Level) -
             Some(_) => "use each.x = [...]; to repeat over several names, nest supervisors".to_owned(),
             None => format!("write {{ n = {values} }}"),
         };
-        vars.report.error(each.span, "`each` takes one name").hint(hint);
+        vars.report.error(each.span, "`each` needs a table with exactly one variable name").hint(hint);
         return Vec::new();
     };
     let scope = vars.report.sources.file(each.span.file).scope;
@@ -86,7 +87,7 @@ fn item_values(vars: &mut Variables, name: &str, value: &Value, level: &Level) -
 
 fn no_items(vars: &mut Variables, span: Span) -> Vec<Row> {
     let allowed = "a list of strings, a list of tables, an integer, \"file.toml\"";
-    vars.report.error(span, "`each` has nothing to repeat over").allowed(allowed);
+    vars.report.error(span, "`each` cannot repeat over this value").allowed(allowed);
     Vec::new()
 }
 
@@ -120,7 +121,7 @@ fn rows(vars: &mut Variables, tables: &[&Table], context: &Context<'_>) -> Vec<R
     rows
 }
 
-/// `each.x = "file.toml"`: its `[[x]]` entries.
+/// Reads the `[[x]]` entries of the file in `each.x = "file.toml"`.
 fn inventory(vars: &mut Variables, name: &str, file: &str, span: Span, context: &Context<'_>) -> Vec<Row> {
     let source = vars.report.sources.file(span.file);
     let (path, scope) = (relative(&source.dir.join(encoding::to_path(file))), source.scope);
@@ -129,7 +130,7 @@ fn inventory(vars: &mut Variables, name: &str, file: &str, span: Span, context: 
     };
     for entry in table.entries.iter().filter(|entry| entry.key != name) {
         vars.report
-            .error(entry.key_span, format!("unknown key `{}` in an inventory of [[{name}]]", entry.key));
+            .error(entry.key_span, format!("unknown key `{}`: a file for `each` may contain only [[{name}]] entries", entry.key));
     }
     if !table.has(name) {
         vars.report.error(span, format!("{file} has no [[{name}]]"));
@@ -138,21 +139,21 @@ fn inventory(vars: &mut Variables, name: &str, file: &str, span: Span, context: 
     rows(vars, &tables, context)
 }
 
-/// `[a-z][a-z0-9_]*`, and none of the words that mean something by themselves.
+/// Checks that a variable name matches `[a-z][a-z0-9_]*` and is not reserved.
 pub fn check_name(name: &str) -> Result<(), String> {
     if ["tree", "host", "dir", "id", "path", "arg", "env"].contains(&name) {
-        return Err(format!("`{name}` is reserved in ${{}}: choose another name"));
+        return Err(format!("`{name}` is reserved in ${{}}: it is a built-in variable, so choose another name"));
     }
     if is_name(name) { Ok(()) } else { Err(format!("`{name}` cannot be the name of a variable")) }
 }
 
-/// `[a-z][a-z0-9_]*`.
+/// Returns whether `name` matches `[a-z][a-z0-9_]*`.
 fn is_name(name: &str) -> bool {
     let fits = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
     name.starts_with(|c: char| c.is_ascii_lowercase()) && name.chars().all(fits)
 }
 
-/// Whether an id uses an item.
+/// Returns whether `id` refers to the variable `name`.
 fn uses(id: &str, name: &str) -> bool {
     let word = |c: char| c.is_ascii_alphanumeric() || c == '_';
     id.match_indices(name).any(|(at, _)| {

@@ -1,7 +1,12 @@
-//! The environment of workers, and the files it may come from.
+//! Builds the environment of each service, and reads environment files.
 //!
-//! Later wins: woodward's own, then at each level from the root down its `environment_file`, then its `environment`,
-//! then the worker's. Files are read with the tree, not at each start: what `plan` shows is what runs.
+//! Later sources override earlier ones:
+//!
+//! 1. The environment of woodward.
+//! 2. For each supervisor from the root down, its `environment_file` and then its `environment`.
+//! 3. The service's own `environment_file` and `environment`.
+//!
+//! Files are read together with the tree, not at each start, so `plan` shows exactly what will run.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -19,21 +24,21 @@ use crate::diagnostic::encoding;
 use crate::diagnostic::source::Span;
 use crate::plan::EnvironmentFile;
 
-/// Where a variable of an environment comes from.
+/// The source of an environment variable.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum From {
-    /// woodward's own environment.
+    /// The environment of woodward.
     Own,
     /// An `environment` table.
     Table(Span),
-    /// An `environment_file`: its value is never shown.
+    /// An `environment_file`. Its values are never shown.
     File(Span),
 }
 
-/// A whole environment, by name.
+/// The value and source of each variable in an environment, by name.
 pub type Environment = BTreeMap<String, (String, From)>;
 
-/// What a level says of the environment.
+/// The `environment_file` and `environment` keys of one supervisor or service.
 #[derive(Clone, Debug, Default)]
 pub struct Says {
     file: Option<Value>,
@@ -41,20 +46,21 @@ pub struct Says {
 }
 
 impl Says {
-    /// What is written in the table of a root, supervisor or worker.
+    /// Extracts the two keys from the table of a root, supervisor or service.
     pub fn of(table: &Table) -> Says {
         Says { file: table.get("environment_file").cloned(), table: table.get("environment").cloned() }
     }
 }
 
-/// Files that were read, and the last environment that was made: workers with the same environment share it.
+/// A cache of the environment files that were read, and of the last environment that was built. Consecutive
+/// services with equal environments share it.
 #[derive(Debug, Default)]
 pub struct Environments {
     files: BTreeMap<PathBuf, Rc<Contents>>,
     last: Arc<Vec<(String, String)>>,
 }
 
-/// What a file says.
+/// The parsed contents of an environment file.
 #[derive(Debug, Default)]
 struct Contents {
     pairs: Vec<(String, String)>,
@@ -62,8 +68,8 @@ struct Contents {
     plain: bool,
 }
 
-/// Variables of woodward itself that mean something to nobody but woodward: its readiness, its watchdog, its own output
-/// and memory, this one invocation of it (systemd.exec(5)).
+/// Returns whether a variable applies only to the woodward process itself and must not be passed on. This
+/// covers its readiness, watchdog, output, memory pressure and invocation. See systemd.exec(5).
 pub fn is_private(name: &str) -> bool {
     matches!(
         name,
@@ -78,19 +84,21 @@ pub fn is_private(name: &str) -> bool {
         || name.starts_with("WATCHDOG_")
 }
 
-/// Variables of whoever has started woodward: a service with a `user` finds those of its own, set at each start.
+/// Returns whether a variable describes the user who started woodward. A service with a `user` gets that
+/// user's values instead, at each start.
 pub fn is_of_a_login(name: &str) -> bool {
     matches!(name, "HOME" | "USER" | "LOGNAME" | "SHELL")
 }
 
-/// Variables of the session in which woodward was started: nobody else may use what they name.
+/// Returns whether a variable names a resource of the session in which woodward was started. Other users must
+/// not use these.
 pub fn is_of_a_session(name: &str) -> bool {
     matches!(name, "MAIL" | "DBUS_SESSION_BUS_ADDRESS" | "XDG_RUNTIME_DIR")
         || name.starts_with("XDG_SESSION_")
 }
 
 impl Environments {
-    /// Adds what a level says.
+    /// Adds the variables that the keys of one supervisor or service define.
     pub fn add(&mut self, to: &mut Environment, vars: &mut Variables, says: &Says, context: &Context<'_>) {
         for (name, value, span) in self.of_files(vars, says, context) {
             to.insert(name, (value, From::File(span)));
@@ -107,7 +115,7 @@ impl Environments {
         }
     }
 
-    /// What the files of a level say, in their order.
+    /// Returns the variables from the files in `environment_file`, in order.
     pub fn of_files(
         &mut self,
         vars: &mut Variables,
@@ -130,7 +138,8 @@ impl Environments {
         all
     }
 
-    /// The files of these levels, and what of each the environment that came out of them has from elsewhere.
+    /// Returns the environment files of these levels, each with the variables that another source overrides
+    /// in `environment`.
     pub fn files<'s>(
         &mut self,
         vars: &mut Variables,
@@ -163,7 +172,7 @@ impl Environments {
         all
     }
 
-    /// The environment as a sorted list, shared with the last worker if it is the same.
+    /// Returns the environment as a sorted list. It shares the previous service's list if they are equal.
     pub fn shared(
         &mut self,
         vars: &mut Variables,
@@ -216,12 +225,12 @@ fn size(pairs: &[(String, String)]) -> usize {
     size_of_val(pairs) + pairs.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>()
 }
 
-/// Name of a file, and whether it may be missing.
+/// Splits an `environment_file` entry into its path and whether the file is optional.
 fn optional(written: &str) -> (&str, bool) {
     written.strip_prefix('-').map_or((written, false), |name| (name, true))
 }
 
-/// Nothing in a file that its readers understand in different ways: shells, systemd, docker, woodward.
+/// Returns whether a file avoids all syntax that shells, systemd, Docker and woodward interpret differently.
 fn is_plain(bytes: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(bytes) else { return false };
     text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with(['#', ';'])).all(|line| {
@@ -238,7 +247,7 @@ fn is_plain(bytes: &[u8]) -> bool {
     })
 }
 
-/// A name that says that its value is nobody's business.
+/// Returns whether a name suggests that its value is a secret.
 pub fn is_secret_name(name: &str) -> bool {
     let name = name.to_lowercase();
     ["secret", "password", "passwd", "credential", "token", "api_key", "private_key"]
@@ -261,7 +270,7 @@ fn warn_if_everybody_may_read(
     }
 }
 
-/// The variables in a file; what is wrong or doubtful in it is reported, never a value.
+/// Parses an environment file, and reports its errors and ambiguities. Messages never contain a value.
 fn read(vars: &mut Variables, bytes: &[u8], name: &str, span: Span) -> Vec<(String, String)> {
     let own = |name: String, value: Option<String>, vars: &Variables| {
         let value = value.or_else(|| vars.environment.get(&name).cloned())?;
@@ -292,7 +301,7 @@ fn read(vars: &mut Variables, bytes: &[u8], name: &str, span: Span) -> Vec<(Stri
     Vec::new()
 }
 
-/// `env -0` writes it so.
+/// Parses the NUL-separated output of `env -0`.
 fn nul_separated(text: &str) -> Result<Vec<(String, String)>, String> {
     let entries = text.split('\0').filter(|entry| !entry.is_empty());
     entries

@@ -1,18 +1,19 @@
-//! Files with variables, as docker, compose and systemd read them. Where they differ, what serves most files holds, and a
-//! doubt says so; the table is in `docs/reference/tree-files.md`. Nothing here ever names a value.
+//! Parses environment files as Docker, Compose and systemd do. Where they disagree, the parser follows the
+//! rule that suits most files and records a warning. `docs/reference/tree-files.md` has the table of
+//! differences. No message ever contains a value.
 
 use std::collections::BTreeMap;
 
 use crate::input::limits::ERRORS;
 
-/// What a file says.
+/// The result of parsing an environment file.
 #[derive(Debug, Default, PartialEq)]
 pub struct Parsed {
-    /// Names and values; `None`: that of woodward's own environment.
+    /// The variables in order. A value of `None` means the value from woodward's own environment.
     pub pairs: Vec<(String, Option<String>)>,
-    /// What is wrong, in all lines.
+    /// The errors on all lines.
     pub wrong: Vec<String>,
-    /// What others read differently, with the lines.
+    /// Warnings about syntax that other parsers read differently, each with its line numbers.
     pub doubts: BTreeMap<&'static str, Vec<usize>>,
 }
 
@@ -26,7 +27,7 @@ const BEHIND: &str = "text after the closing quote is ignored; systemd includes 
 const NO_VARIABLE: &str = "the line has no `=` and is ignored, as in docker and systemd";
 const INNER: &str = "only the outer quotes are removed; systemd also removes the inner ones";
 
-/// Reads a file.
+/// Parses the text of an environment file.
 pub fn parse(text: &str) -> Parsed {
     let mut reader = Reader { text, at: 0, parsed: Parsed::default(), counted: (0, 1) };
     while reader.at < text.len() {
@@ -44,12 +45,12 @@ struct Reader<'t> {
     text: &'t str,
     at: usize,
     parsed: Parsed,
-    /// An offset, and the number of the line that begins there.
+    /// An offset and the number of the line that starts there, so that each newline is counted only once.
     counted: (usize, usize),
 }
 
 impl<'t> Reader<'t> {
-    /// The next line, or lines if quotes or a backslash go over several.
+    /// Parses the next entry, which spans several lines if it has an open quote or a trailing backslash.
     fn entry(&mut self) -> Result<(), String> {
         let number = self.counted.1 + self.text[self.counted.0..self.at].matches('\n').count();
         self.counted = (self.at, number);
@@ -84,7 +85,7 @@ impl<'t> Reader<'t> {
         Ok(())
     }
 
-    /// Takes the next line, without its end.
+    /// Consumes the next line and returns it without its line ending.
     fn line(&mut self) -> &'t str {
         let rest = &self.text[self.at..];
         let end = rest.find('\n').unwrap_or(rest.len());
@@ -99,7 +100,7 @@ impl<'t> Reader<'t> {
         }
     }
 
-    /// A value without quotes.
+    /// Parses an unquoted value, starting with its `first` line.
     fn bare(&mut self, number: usize, first: &str) -> String {
         let mut value = first.to_owned();
         while value.ends_with('\\') && !value.ends_with("\\\\") && self.at < self.text.len() {
@@ -126,7 +127,7 @@ impl<'t> Reader<'t> {
         value
     }
 
-    /// A value whose opening quote stands at `from`.
+    /// Parses a value whose opening quote is at offset `from`.
     fn quoted(&mut self, number: usize, from: usize, quote: char) -> Result<String, &'static str> {
         const OPEN: &str = "a quote is never closed";
         let (value, end) = match quote {
@@ -155,7 +156,7 @@ impl<'t> Reader<'t> {
         Ok(value)
     }
 
-    /// The text in double quotes, and where it ends, behind the closing one.
+    /// Parses the text inside double quotes, and returns it with the offset after the closing quote.
     fn double(&mut self, number: usize, from: usize) -> Option<(String, usize)> {
         let mut out = String::new();
         let mut chars = self.text[from..].char_indices().peekable();
@@ -190,26 +191,27 @@ impl<'t> Reader<'t> {
     }
 }
 
-/// A line without what stands around the variable; `None`: there is none in it.
+/// Returns a line without surrounding whitespace and `export`, or `None` if it is blank or a comment.
 fn assignment(line: &str) -> Option<&str> {
     let line = line.trim();
     let line = line.strip_prefix("export ").unwrap_or(line).trim_start();
     (!line.is_empty() && !line.starts_with(['#', ';'])).then_some(line)
 }
 
-/// Whether docker would take it: anything without blanks.
+/// Returns whether `name` is an acceptable variable name by Docker's rule, which allows almost anything but
+/// whitespace.
 fn is_name(name: &str) -> bool {
     let odd = |c: char| c.is_whitespace() || c.is_control() || "=\"'`$\\#".contains(c);
     !name.is_empty() && !name.contains(odd)
 }
 
-/// Whether shells and systemd would take it, too.
+/// Returns whether shells and systemd would also accept `name`.
 pub fn is_plain_name(name: &str) -> bool {
     let fits = |c: char| c.is_ascii_alphanumeric() || c == '_';
     !name.is_empty() && name.chars().all(fits) && !name.starts_with(|c: char| c.is_ascii_digit())
 }
 
-/// `$NAME` or `${NAME}`.
+/// Returns whether `text` contains an unescaped `$NAME` or `${NAME}`.
 fn has_variable(text: &str) -> bool {
     let begins = |c: char| c.is_ascii_alphabetic() || c == '_' || c == '{';
     text.match_indices('$').any(|(at, _)| text[at + 1..].starts_with(begins) && !text[..at].ends_with('\\'))

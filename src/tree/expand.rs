@@ -1,4 +1,5 @@
-//! From merged tables to planned children: includes, `each`, `only`, `enabled`, inheritance, order of siblings.
+//! Expands merged tables into planned children. It handles `include`, `each`, `only`, `enabled`, inheritance
+//! and the order of siblings.
 
 use crate::diagnostic::{encoding, nearest};
 use std::collections::{BTreeMap, HashMap};
@@ -21,70 +22,70 @@ use crate::diagnostic::source::Span;
 use crate::input::limits::{CHILDREN, NESTING};
 use crate::plan::{LeftOut, SupervisorPlan, WorkerPlan};
 
-/// One reading of one tree.
+/// The state of reading one tree.
 pub struct Reader {
-    /// Variables and the report.
+    /// The variables and the diagnostics.
     pub vars: Variables,
-    /// Environment files.
+    /// The cache of environment files.
     pub environments: Environments,
-    /// The plan's workers so far.
+    /// The services that have been planned so far.
     pub workers: Vec<WorkerPlan>,
-    /// Its supervisors.
+    /// The supervisors that have been planned so far.
     pub supervisors: Vec<SupervisorPlan>,
-    /// Its children that are not planned.
+    /// The children that are left out of the tree.
     pub left_out: Vec<LeftOut>,
-    /// Which key got which value where, for `plan PATH`; `None`: nobody wants to know.
+    /// The value and position of every key, for `plan PATH`. It is `None` if the caller does not need them.
     pub written: Option<Vec<WrittenKey>>,
-    /// Who listens where, and where that is said.
+    /// The listening sockets of all services, for detecting conflicts.
     pub sockets: Vec<sockets::Taken>,
-    /// Names in `after` that are no siblings; looked for elsewhere in the tree at the end.
+    /// The names in `after` that are not siblings. They are looked up in the rest of the tree at the end.
     pub unknown_siblings: Vec<rules::UnknownSibling>,
-    /// woodward's own environment.
+    /// The environment of woodward.
     pub own_environment: BTreeMap<String, String>,
     including: Vec<PathBuf>,
     children: usize,
     pools: u32,
 }
 
-/// What holds at a place of the tree for everything below it.
+/// What the children of a supervisor inherit from it and its ancestors.
 #[derive(Clone)]
 pub struct Level {
-    /// Path of the supervisor.
+    /// The path of the supervisor.
     pub path: String,
-    /// Enclosing items.
+    /// The current items of the enclosing `each` keys.
     pub items: Vec<Item>,
-    /// Worker keys that are inherited.
+    /// The merged `[defaults]` for services.
     pub defaults: Table,
-    /// Environments from the root down.
+    /// The environment keys of each supervisor, from the root down.
     pub environments: Vec<Says>,
-    /// `semantics = "otp"`.
+    /// Whether `semantics = "otp"` is in effect.
     pub otp: bool,
 }
 
-/// A planned child with the places that rules about siblings talk of.
+/// A planned child, with the positions that diagnostics about siblings need.
 pub struct Made {
-    /// For the engine.
+    /// The engine's specification of the child.
     pub child: spec::Child,
-    /// Full path.
+    /// The full path.
     pub path: String,
-    /// Where its id stands.
+    /// The position of the child's `id`.
     pub span: Span,
-    /// What it is after, and where that is said.
+    /// The names in the child's `after`, with their positions.
     pub after: Vec<(String, Span)>,
 }
 
-/// A child table with the items it is made for.
+/// One child that a table produces, with the `each` items that it is created for.
 struct Occurrence {
     table: Table,
     items: Vec<Item>,
     id: String,
     id_span: Span,
-    /// Number of the `each` that makes several of it; 0: none.
+    /// The number of the `each` that produces this child and its copies, or 0 if there is only one.
     pool: u32,
 }
 
 impl Reader {
-    /// A reading that has not begun.
+    /// Returns a reader that has read nothing yet.
     pub fn new(vars: Variables, own_environment: BTreeMap<String, String>) -> Reader {
         Reader {
             vars,
@@ -102,7 +103,7 @@ impl Reader {
         }
     }
 
-    /// What is wrong so far.
+    /// Returns the diagnostics so far.
     pub fn report(&mut self) -> &mut Report {
         &mut self.vars.report
     }
@@ -135,7 +136,7 @@ impl Reader {
         }
     }
 
-    /// A supervisor with everything below it. `written` has no `include` any more.
+    /// Plans a supervisor and everything below it. Any `include` must already be merged into `written`.
     pub fn supervisor(&mut self, written: &Table, settings: &Settings, level: &Level) -> spec::Supervisor {
         let mut inner = level.clone();
         if let Some(defaults) = written.get("defaults").and_then(Value::table) {
@@ -177,7 +178,7 @@ impl Reader {
             self.report().exceeded(Some(written.span), exceeded);
         }
         let mut overlays: Vec<(&Table, bool)> = written.overlays.iter().map(|table| (table, false)).collect();
-        // No two of them have one id.
+        // The IDs of overlays are unique.
         let places: HashMap<Option<&str>, usize> =
             written.overlays.iter().enumerate().map(|(at, table)| (table.text("id"), at)).collect();
         let mut occurrences = Vec::new();
@@ -197,7 +198,7 @@ impl Reader {
         occurrences
     }
 
-    /// The planned children of a supervisor.
+    /// Plans the children of a supervisor.
     fn children(&mut self, written: &Table, level: &Level) -> Vec<Made> {
         let mut ids = BTreeMap::new();
         let mut made = Vec::new();
@@ -209,7 +210,7 @@ impl Reader {
             if let Some(first) = ids.insert(occurrence.id.clone(), occurrence.id_span) {
                 let line = self.report().sources.place(first).line;
                 let hint =
-                    (first == occurrence.id_span).then(|| "`id` is the same for several items".to_owned());
+                    (first == occurrence.id_span).then(|| "make the items of `each` distinct, so that each child gets its own id".to_owned());
                 self.report()
                     .error(
                         occurrence.id_span,
@@ -253,7 +254,8 @@ impl Reader {
         Some(made(child, after))
     }
 
-    /// The included tree below the keys that stand beside `include`.
+    /// Loads the file that `include` names, and merges the keys of `written` over it. A table without
+    /// `include` is returned unchanged.
     fn included(&mut self, written: Table, level: &Level) -> Option<Table> {
         let Some(include) = written.get("include").cloned() else { return Some(written) };
         let context = Context { items: &level.items, me: None, mode: Mode::Replace };
@@ -297,7 +299,7 @@ impl Reader {
         Some(tree)
     }
 
-    /// Declares the `[vars]` of a file in its scope.
+    /// Declares the `[vars]` of a file in that file's scope.
     pub fn declare(&mut self, scope: usize, tree: &Table) {
         let Some(table) = tree.get("vars").and_then(Value::table) else { return };
         decode::below_a_table(&mut self.vars, table, keys::AT_ROOT);
@@ -314,7 +316,7 @@ impl Reader {
         self.pools
     }
 
-    /// One child for each item of its `each`, or one.
+    /// Returns one occurrence for each item of the table's `each`, or a single one if it has no `each`.
     fn occurrences(&mut self, table: &Table, level: &Level) -> Vec<Occurrence> {
         if self.vars.report.is_stopped() {
             return Vec::new();
@@ -356,7 +358,7 @@ impl Reader {
         }
     }
 
-    /// Why a child is not planned.
+    /// Returns why `enabled` or `only` excludes a child, or `None` if it is included.
     fn left_out(&mut self, occurrence: &Occurrence, path: &str) -> Option<String> {
         let me = Some((occurrence.id.as_str(), path));
         let context = Context { items: &occurrence.items, me, mode: Mode::Replace };
@@ -377,7 +379,7 @@ impl Reader {
             .find_map(|(name, span, wanted)| self.differs(&name, span, wanted, &context))
     }
 
-    /// `name = value` if the variable has none of the wanted values.
+    /// Returns `name = value` if the variable has none of the wanted values.
     fn differs(&mut self, name: &str, span: Span, wanted: &Value, context: &Context<'_>) -> Option<String> {
         let actual = self.vars.replace(span, &format!("${{{name}}}"), context)?;
         let wanted: Vec<Datum> = match &wanted.data {
@@ -388,14 +390,14 @@ impl Reader {
         (!fits).then(|| format!("{name} = {actual:#}"))
     }
 
-    /// Takes a worker into the plan.
+    /// Adds a service to the plan and returns its key.
     pub fn add_worker(&mut self, plan: WorkerPlan) -> Key {
         self.workers.push(plan);
         Key(u32::try_from(self.workers.len() - 1).unwrap_or(u32::MAX))
     }
 }
 
-/// A path as people are shown it: from the working directory if it is below it.
+/// Returns a path for display: relative to the working directory if it is below it.
 pub fn relative(path: &std::path::Path) -> PathBuf {
     let here = std::env::current_dir().ok();
     here.and_then(|here| path.strip_prefix(here).map(PathBuf::from).ok())

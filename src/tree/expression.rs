@@ -1,28 +1,30 @@
-//! What stands inside `${...}`: one name, or a sum of integers and names. No functions, no conditions, no loops.
+//! Parses the contents of `${...}`: a name, or integer arithmetic on numbers and names. There are no
+//! functions, conditions or loops.
 
 use std::ops::Range;
 
 use crate::input::limits::NESTING;
 
-/// A parsed `${...}` that is not about the environment with a default. Ranges are bytes of the text given to [`parse`].
+/// The parsed contents of a `${...}`. The `${env.NAME:-...}` forms are handled elsewhere. Ranges are byte
+/// offsets in the text given to [`parse`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Expression {
     /// An integer.
     Number(i64),
-    /// A name, dots included.
+    /// A name, which may contain dots.
     Name(String, Range<usize>),
-    /// `-x`.
+    /// A negation, `-x`.
     Minus(Box<Expression>),
-    /// `x + y` and so on.
+    /// A binary operation, such as `x + y`.
     Operation(Box<Expression>, char, Box<Expression>, Range<usize>),
 }
 
-/// What is wrong, and where.
+/// A syntax error in an expression.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Wrong {
-    /// Bytes of the text.
+    /// The byte range of the error in the text.
     pub range: Range<usize>,
-    /// What is wrong, in a sentence.
+    /// The error message.
     pub message: String,
 }
 
@@ -36,7 +38,7 @@ pub fn parse(text: &str) -> Result<Expression, Wrong> {
     }
 }
 
-/// Computes an operation, 64 bits, checked.
+/// Applies an operator to 64-bit integers. Overflow and division by zero are errors.
 pub fn compute(left: i64, operator: char, right: i64) -> Result<i64, String> {
     if matches!(operator, '/' | '%') && right == 0 {
         return Err("division by zero".to_owned());
@@ -117,7 +119,7 @@ impl Parser<'_> {
         Ok(atom)
     }
 
-    /// Skips blanks; where the next thing begins.
+    /// Skips whitespace and returns the offset of the next token.
     fn skip(&mut self) -> usize {
         let rest = &self.text[self.at..];
         self.at += rest.len() - rest.trim_start().len();

@@ -1,4 +1,4 @@
-//! The `[failover]` table as it is written.
+//! Reads and checks the `[failover]` table.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -16,10 +16,10 @@ use crate::diagnostic::encoding;
 use crate::diagnostic::source::Span;
 pub use crate::plan::failover::*;
 
-/// What woodward's own cluster does in a way of its own.
+/// The keys that apply only to woodward's own cluster, not to Pacemaker.
 const WITHOUT_PACEMAKER: &[&str] = &["timing", "gate", "isolate", "policy"];
 
-/// The table of the root, if there is one. Everything that is wrong with it is reported.
+/// Reads the root's `[failover]` table, if it has one, and reports all problems in it.
 pub(super) fn read(vars: &mut Variables, tree: &Table, settings: &Settings, id: &str) -> Option<Failover> {
     let Some(entry) = tree.entry("failover") else {
         if let Some(span) = settings.span("before_move") {
@@ -66,7 +66,7 @@ pub(super) fn read(vars: &mut Variables, tree: &Table, settings: &Settings, id: 
     let (with, apart) = (reading.others("with", id), reading.others("apart", id));
     if let Some((n, name)) = apart.iter().enumerate().find(|(_, name)| with.contains(name)) {
         let span = reading.element("apart", n, apart.len());
-        reading.vars.report.error(span, format!("{id} is both `with` and `apart` from {name}"));
+        reading.vars.report.error(span, format!("{id} lists {name} in both `with` and `apart`"));
     }
     let (fencing, agents) = reading.fencing(&nodes);
     let (failback, probe) = reading.failback();
@@ -96,13 +96,14 @@ pub(super) fn read(vars: &mut Variables, tree: &Table, settings: &Settings, id: 
     })
 }
 
-/// It is another's word for `nodes`, and that has been said.
+/// Returns whether an unknown key is another tool's name for `nodes`, which has already been reported with a
+/// hint.
 fn means_nodes(entry: &Entry) -> bool {
     keys::find(&[keys::FAILOVER], &entry.key).is_none()
         && hints::key(&entry.key, ["nodes"].into_iter()).is_some()
 }
 
-/// Another word for giving up than `failover`.
+/// Warns if `exhausted` is set to anything but `failover`.
 fn exhausted(vars: &mut Variables, tree: &Table, settings: &Settings, id: &str) {
     let Some(entry) = tree.entry("exhausted") else { return };
     if let Some(word) = settings.word("exhausted").filter(|word| *word != "failover") {
@@ -120,7 +121,8 @@ struct Reading<'r> {
 }
 
 impl Reading<'_> {
-    /// Where the n-th of `of` elements stands, if the list is there as it is; else the value.
+    /// Returns the span of element `n` of a list that has `len` elements. If variables changed the list's
+    /// length, returns the span of the whole value.
     fn element(&self, key: &str, n: usize, of: usize) -> Span {
         let value = self.written.get(key);
         let list = value.and_then(Value::list).filter(|list| list.len() == of);
@@ -128,7 +130,7 @@ impl Reading<'_> {
         element.map_or(self.written.span, |value| value.span)
     }
 
-    /// A list of names, each once.
+    /// Reads a list of names, and reports duplicates and invalid names.
     fn names(&mut self, key: &str, what: &str) -> Vec<Name> {
         let list = self.settings.strings(key).unwrap_or_default();
         for (n, name) in list.iter().enumerate() {
@@ -144,7 +146,7 @@ impl Reading<'_> {
         list.iter().map(|name| name.as_str().into()).collect()
     }
 
-    /// Names of other groups.
+    /// Reads a list of other failover groups.
     fn others(&mut self, key: &str, id: &str) -> Vec<Name> {
         let names = self.names(key, "a group");
         if let Some(n) = names.iter().position(|name| **name == *id) {
@@ -170,7 +172,7 @@ impl Reading<'_> {
         };
         let complete = table.all.len() == self.written.get("timing").map_or(0, entries);
         if let (Err(why), true, Some(span)) = (timing.check(), complete, self.settings.span("timing")) {
-            let hint = "fast is 200ms, 1200ms, 1500ms; normal 500ms, 2500ms, 3s; calm 2s, 20s, 25s";
+            let hint = "compare with the presets (beat, hold, wait): fast is 200ms, 1200ms, 1500ms; normal is 500ms, 2500ms, 3s; calm is 2s, 20s, 25s";
             self.vars.report.error(span, format!("two nodes could run the tree at once: {why}")).hint(hint);
         }
         timing
@@ -187,7 +189,7 @@ impl Reading<'_> {
                 }
                 Ok(address) => addresses.push(address),
                 Err(why) => {
-                    let hint = "such as \"10.0.0.50/24 dev eth0\" or \"fd00::50/64 dev eth0\"";
+                    let hint = "use a form such as \"10.0.0.50/24 dev eth0\" or \"fd00::50/64 dev eth0\"";
                     self.vars.report.error(span, format!("{text:?}: {why}")).hint(hint);
                 }
             }
@@ -195,14 +197,14 @@ impl Reading<'_> {
         addresses
     }
 
-    /// When it goes back, and what must succeed before.
+    /// Reads the failback policy, and the probe that must succeed before a failback.
     fn failback(&mut self) -> (Failback, Option<Vec<String>>) {
         let empty = Settings::default();
         let table = self.settings.table("failback").unwrap_or(&empty);
         let mode = self.settings.word("failback").or(table.word("mode")).unwrap_or("earned");
         for setting in table.all.iter().filter(|setting| setting.key != "mode" && mode != "earned") {
             let message = format!("`{}` has no effect when failback is {mode}", setting.key);
-            self.vars.report.error(setting.span, message).hint("mode = \"earned\"");
+            self.vars.report.error(setting.span, message).hint("remove it, or set mode = \"earned\"");
         }
         let time = |key, minutes: u64| table.duration(key).unwrap_or(Duration::from_secs(minutes * 60));
         let probe = table.strings("probe");
@@ -219,7 +221,7 @@ impl Reading<'_> {
         (failback, probe)
     }
 
-    /// Whether a node is fenced, and by whom.
+    /// Reads the fencing policy and the fence agents.
     fn fencing(&mut self, nodes: &[Name]) -> (Fencing, Vec<Agent>) {
         let tables = self.settings.tables("fencing");
         let Some(span) = self.settings.span("fencing").filter(|_| !tables.is_empty()) else {
@@ -234,14 +236,14 @@ impl Reading<'_> {
                     self.vars
                         .report
                         .error(span, "`fencing` needs `command`")
-                        .hint("command = [\"fence_ipmilan\"]");
+                        .hint("add a fence agent, such as command = [\"fence_ipmilan\"]");
                 }
                 continue;
             };
             let named = table.strings("nodes").unwrap_or_default();
             if let Some(stranger) = named.iter().find(|name| !nodes.iter().any(|node| **node == **name)) {
                 let at = table.span("nodes").unwrap_or(span);
-                self.vars.report.error(at, format!("`fencing` is for {stranger}, which is not in `nodes`"));
+                self.vars.report.error(at, format!("a fence agent lists the node {stranger}, which is not in the tree's `nodes`"));
             }
             let options_file = table.text("options_file").map(|path| {
                 let dir = self.vars.report.sources.file(span.file).dir.clone();
@@ -277,7 +279,8 @@ impl Reading<'_> {
         (if required { Fencing::Required } else { Fencing::BestEffort }, agents)
     }
 
-    /// Whether it is, and what no site can make good.
+    /// Returns whether `policy` is `strict`. If it is, reports the keys that would make the group unsafe on
+    /// any node.
     fn strict(&mut self) -> bool {
         let Some(span) =
             self.settings.span("policy").filter(|_| self.settings.word("policy") == Some("strict"))
@@ -287,11 +290,11 @@ impl Reading<'_> {
         if let (Some(Typed::Boolean(false)), Some(at)) =
             (self.settings.get("gate"), self.settings.span("gate"))
         {
-            let message = "strict needs the gate: a frozen node that resumes can send packets before its lease is checked";
+            let message = "the strict policy needs `gate = true`: otherwise a frozen node that resumes can send packets before its lease is checked";
             self.vars.report.error(at, message);
         }
         if self.settings.word("isolate").is_none() {
-            let message = "strict needs `isolate = \"pid\"`: otherwise a process that detaches from a service survives when the keeper is killed";
+            let message = "the strict policy needs `isolate = \"pid\"`: otherwise a process that detaches from a service survives when the keeper is killed";
             self.vars.report.error(span, message);
         }
         true
@@ -302,21 +305,21 @@ fn entries(value: &Value) -> usize {
     value.table().map_or(0, |table| table.entries.len())
 }
 
-/// `10.0.0.50/24 dev eth0`, as `ip address add` takes it.
+/// Parses a virtual IP address in the syntax of `ip address add`: `10.0.0.50/24 dev eth0`.
 fn address(text: &str) -> Result<Address, String> {
     let words: Vec<&str> = text.split_ascii_whitespace().collect();
     let [network, "dev", device] = words[..] else {
-        return Err("expects an address, a prefix length and a device".to_owned());
+        return Err("expected ADDRESS/PREFIX dev DEVICE".to_owned());
     };
-    let (ip, prefix) = network.split_once('/').ok_or("has no prefix length")?;
-    let ip: IpAddr = ip.parse().map_err(|_| format!("{ip} is not an address"))?;
+    let (ip, prefix) = network.split_once('/').ok_or("the prefix length is missing")?;
+    let ip: IpAddr = ip.parse().map_err(|_| format!("{ip} is not an IP address"))?;
     let most = if ip.is_ipv4() { 32 } else { 128 };
     let prefix = prefix.parse::<u8>().ok().filter(|bits| (1..=most).contains(bits));
     let prefix = prefix.ok_or_else(|| format!("the prefix length must be 1 to {most}"))?;
     if ip.is_loopback() || ip.is_unspecified() || ip.is_multicast() {
         return Err(format!("{ip} cannot be assigned to a node"));
     }
-    // IFNAMSIZ with its zero is 16.
+    // IFNAMSIZ is 16, including the terminating NUL.
     if device.len() > 15 || device.contains('/') || device.is_empty() {
         return Err(format!("{device} is not a network device name"));
     }

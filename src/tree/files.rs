@@ -1,7 +1,7 @@
-//! The files that readings see: those on the disk, or as they were when an earlier reading saw them.
+//! The source of the files that a tree is read from: the disk, or a snapshot from an earlier read.
 //!
-//! Every reading remembers what it was told: contents, the names of layers, where a link leads. So that what was
-//! applied can be planned again, whatever lies on the disk by then.
+//! Every read records the file contents, the names of the layers and the targets of links. An applied tree
+//! can therefore be planned again, even if the files on disk have changed since.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,17 +14,18 @@ use crate::diagnostic::encoding::{from_path, to_path};
 use crate::diagnostic::source::is_toml;
 use crate::input::{self, hang};
 
-/// Where a reading gets its files from. Clones share what they remember.
+/// A source of tree files that records what is read from it. Clones share the record.
 #[derive(Clone, Debug, Default)]
 pub struct Files {
     seen: Arc<Mutex<Seen>>,
-    /// Nothing but what was seen.
+    /// Whether to read only from the snapshot, never from the disk.
     only: bool,
-    /// Layers that lie on no disk: of each tree file the last one, with its text.
+    /// In-memory layers, by tree file. Each has a path and its text, and is applied last.
     over: Arc<BTreeMap<PathBuf, (PathBuf, String)>>,
 }
 
-/// What readings saw, by absolute path; each as a text, for a path need not be UTF-8 and what is kept of it has to be.
+/// A snapshot of the files that were read, by absolute path. The paths are encoded as strings, because a path
+/// need not be UTF-8 but the stored form must be.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Seen {
     files: BTreeMap<String, Content>,
@@ -40,34 +41,34 @@ enum Content {
 }
 
 impl Files {
-    /// The files as they were seen; what was not seen is not there.
+    /// Returns a source that reads only from a snapshot. Any file that is not in it does not exist.
     pub fn as_seen(seen: Seen) -> Files {
         Files { seen: Arc::new(Mutex::new(seen)), only: true, ..Files::default() }
     }
 
-    /// One file with this text, and no other.
+    /// Returns a source that has only one file, with this text.
     pub fn of(path: &Path, text: &str) -> Files {
         let mut seen = Seen::default();
         seen.files.insert(from_path(&absolute(path)), Content::Text(text.to_owned()));
         Files::as_seen(seen)
     }
 
-    /// With these layers on top of tree files.
+    /// Adds in-memory layers. `over` maps the path of a tree file to the path and text of its layer.
     pub fn with(self, over: BTreeMap<PathBuf, (PathBuf, String)>) -> Files {
         Files { over: Arc::new(over), ..self }
     }
 
-    /// The layer that lies on no disk, if this is one.
+    /// Returns the text of the in-memory layer at `path`, if there is one.
     fn over(&self, path: &Path) -> Option<&str> {
         self.over.values().find(|(layer, _)| layer == path).map(|(_, text)| text.as_str())
     }
 
-    /// What readings saw so far.
+    /// Returns a snapshot of everything that has been read so far.
     pub fn seen(&self) -> Seen {
         self.lock().clone()
     }
 
-    /// The content of a file.
+    /// Returns the contents of a file.
     pub fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         let key = absolute(path);
         if let Some(text) = self.over(&key) {
@@ -90,7 +91,7 @@ impl Files {
         Ok(bytes)
     }
 
-    /// `NAME.d/*.toml` beside `NAME.toml`, by name.
+    /// Returns the layers of `NAME.toml`, which are `NAME.d/*.toml` in name order.
     pub fn layers(&self, path: &Path) -> Vec<PathBuf> {
         let key = absolute(path);
         let own = self.over.get(&key).map(|(layer, _)| layer.clone());
@@ -110,7 +111,8 @@ impl Files {
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
                 Vec::new()
             }
-            // It stands for what is in it: who reads it is told why not, and no tree goes on without its layers.
+            // Return the unreadable directory itself as a layer. Reading it then reports the error, so no
+            // tree is planned without its layers.
             Err(_) => return whole(vec![dir]),
         };
         layers.retain(|path| is_toml(path));
@@ -118,7 +120,7 @@ impl Files {
         whole(layers)
     }
 
-    /// The file itself, links followed; as written if there is none.
+    /// Returns `path` with its symbolic links resolved, or unchanged if the file does not exist.
     pub fn itself(&self, path: &Path) -> PathBuf {
         let key = absolute(path);
         if self.only {
@@ -129,7 +131,7 @@ impl Files {
         itself
     }
 
-    /// Whether everybody on this host may read it.
+    /// Returns whether the file is readable by every user on this host.
     pub fn is_open_to_all(&self, path: &Path) -> bool {
         !self.only && hang::stat(path).is_ok_and(|file| file.st_mode & 0o004 != 0)
     }
@@ -140,7 +142,7 @@ impl Files {
 }
 
 impl Seen {
-    /// Takes in what was seen later.
+    /// Merges a later snapshot into this one.
     pub fn go_on(&mut self, later: Seen) {
         self.files.extend(later.files);
         self.layers.extend(later.layers);
@@ -188,7 +190,7 @@ mod tests {
         std::fs::write(&file, "id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"true\"\n").expect("a file");
         let options = crate::tree::Options::default();
         assert!(crate::tree::load(&file, &options).is_ok(), "it has none");
-        // In place of a directory that is closed to this user: root may read any.
+        // A link loop stands in for a directory without permissions, because root can read any directory.
         std::os::unix::fs::symlink("t.d", dir.path().join("t.d")).expect("a link");
         let wrong = crate::tree::load(&file, &options).expect_err("what is in them is not known");
         assert!(wrong[0].message.contains("t.d: "), "{wrong:?}");

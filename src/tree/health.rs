@@ -1,9 +1,12 @@
-//! Liveness of a worker: what is asked while it runs, how often, and how many misses mean that it hangs.
+//! Reads and checks the `health` and `reload` tables of a service.
 //!
-//! The probe is that of `health`; without one it is that of `ready`, if it can be asked again. A table that is only
-//! inherited and finds no probe means no check; one that stands at the worker itself without any is an error, since
-//! somebody meant it. `class` is a preset of `every` after the Grid paper; whichever stands further in wins. A watchdog
-//! is not asked but listened to, so `every`, `timeout` and `misses` mean nothing beside it.
+//! * The probe comes from `health`. If that has none, the probe of `ready` is used, provided that it can be
+//!   repeated.
+//! * An inherited `health` table without a usable probe means no health check. On the service itself, it is
+//!   an error, because the author clearly wanted a check.
+//! * `class` is a preset for `every`, taken from the Grid paper. If both are set at different levels, the
+//!   innermost one wins.
+//! * A watchdog is not probed, so `every`, `timeout` and `misses` do not apply to it.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -17,14 +20,15 @@ use super::value::{Data, Table, Value};
 use super::variables::Variables;
 use crate::plan::{Check, Health, Probe, Reload};
 
-/// Between two checks, by class.
+/// The check interval of each `class`.
 const CLASSES: &[(&str, Duration)] = &[
     ("critical", Duration::from_secs(20)),
     ("not_so_critical", Duration::from_secs(40)),
     ("not_critical", Duration::from_secs(60)),
 ];
 
-/// The checks of a worker whose readiness is proved by `ready`; `at` places a path.
+/// Returns the health check of a service. `ready` is its readiness probe, `probe` is the probe in `health`,
+/// and `at` resolves a path.
 pub fn health(
     settings: &Settings,
     ready: Option<&Probe>,
@@ -48,13 +52,13 @@ pub fn health(
     })
 }
 
-/// How long a hung process is given instead of the child's `shutdown`.
+/// Returns the stop timeout for an unhealthy service, if it overrides the service's `shutdown`.
 pub fn shutdown(settings: &Settings) -> Option<Shutdown> {
     let written = settings.table("health")?.get("shutdown")?;
     Some(supervisor::shutdown(Some(written), Shutdown::Infinity))
 }
 
-/// The service's own reload.
+/// Returns how the service reloads its configuration.
 pub fn reload(settings: &Settings) -> Option<Reload> {
     let table = settings.table("reload")?;
     match table.get("signal") {
@@ -63,11 +67,12 @@ pub fn reload(settings: &Settings) -> Option<Reload> {
     }
 }
 
-/// What holds between the keys of one `health` table. `whole`: it is complete, what it inherits included.
+/// Checks the rules that relate the keys of a `health` table. `whole` is set if the table includes its
+/// inherited keys.
 pub fn rules(vars: &mut Variables, written: &Table, settings: &Settings, whole: bool) {
     let report = &mut vars.report;
     if let (Some(_), Some(class)) = (written.entry("every"), written.entry("class")) {
-        report.error(class.key_span, "`class` sets `every`, which is already set");
+        report.error(class.key_span, "`class` and `every` cannot both be set: `class` is a preset for `every`");
     }
     for key in ["every", "timeout", "max_age", "watchdog"] {
         if let (Some(Duration::ZERO), Some(span)) = (settings.duration(key), settings.span(key)) {
@@ -76,12 +81,12 @@ pub fn rules(vars: &mut Variables, written: &Table, settings: &Settings, whole: 
     }
     if let Some(file) = written.entry("file").filter(|_| whole && !written.has("max_age")) {
         report
-            .error(file.key_span, "`file` of health needs `max_age`")
+            .error(file.key_span, "`health.file` needs `max_age`")
             .hint("add, for example, max_age = \"1m\"");
     }
 }
 
-/// What holds between the keys of one `reload` table.
+/// Checks that a `reload` table has exactly one of `signal` and `command`.
 pub fn reload_rules(vars: &mut Variables, value: &Value, written: &Table) {
     match (written.entry("signal"), written.entry("command")) {
         (Some(_), Some(command)) => {
@@ -94,7 +99,7 @@ pub fn reload_rules(vars: &mut Variables, value: &Value, written: &Table) {
     }
 }
 
-/// What holds between `health` and the rest of a worker. `own` is what stands at the worker itself.
+/// Checks `health` against the other keys of a service. `own` is the service's table without inherited keys.
 pub fn worker(vars: &mut Variables, own: &Table, settings: &Settings, oneshot: bool, path: &str) {
     let Some(entry) = own.entry("health").filter(|entry| !matches!(entry.value.data, Data::Boolean(false)))
     else {
@@ -114,7 +119,7 @@ pub fn worker(vars: &mut Variables, own: &Table, settings: &Settings, oneshot: b
                 entry.key_span,
                 format!("{path}: `health` has no probe, and `ready` has no probe that can be repeated"),
             )
-            .hint(format!("{}, file with max_age, or watchdog", keys::REPEATED.join(", ")));
+            .hint(format!("add a probe to `health`: {}, file with max_age, or watchdog", keys::REPEATED.join(", ")));
     }
     if let (Some(_), Some(written)) = (table.get("watchdog"), entry.value.table()) {
         for key in ["every", "class", "timeout", "misses"] {

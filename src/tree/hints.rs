@@ -1,8 +1,8 @@
-//! Hints: the words of other people, and what they are called here.
+//! Suggests woodward's keys and values for misspellings and for the terms of other tools.
 
 use crate::diagnostic::nearest;
 
-/// What others call it, and what it is called here. Used when such a key is met.
+/// The keys of other tools, each with woodward's equivalent.
 const KEYS: &[(&str, &str)] = &[
     ("name", "id"),
     ("cmd", "command"),
@@ -158,7 +158,7 @@ const KEYS: &[(&str, &str)] = &[
     ("ha", "failover"),
 ];
 
-/// Keys of others for what is so anyway.
+/// The keys of other tools that woodward does not need, each with the reason.
 const NEEDLESS: &[(&str, &str)] = &[
     ("redirect_stderr", "both streams go to `output`"),
     ("remain_after_exit", "a one-shot that exited successfully counts as done"),
@@ -169,7 +169,8 @@ const NEEDLESS: &[(&str, &str)] = &[
     ("startlimitaction", "the supervisor's `exhausted` decides what happens when it gives up"),
 ];
 
-/// The same for values: of `restart`, `kind`, `output`, `stop.kill`, `harden`.
+/// The values of other tools, each with woodward's equivalent for `restart`, `kind`, `output`, `stop.kill` or
+/// `harden`.
 const WORDS: &[(&str, &str)] = &[
     ("always", "permanent"),
     ("unless-stopped", "permanent"),
@@ -204,8 +205,8 @@ const WORDS: &[(&str, &str)] = &[
     ("full", "strict"),
 ];
 
-/// Did they mean one of these keys? `-` for `_`, another's word, or a slip of the pen, in this order. Another's word
-/// only helps where its translation is a key.
+/// Suggests one of `keys` for an unknown key. It tries a different spelling (such as `-` for `_`), then
+/// another tool's name, then a typo. Another tool's name is used only if its equivalent is in `keys`.
 pub fn key<'k>(written: &str, keys: impl Iterator<Item = &'k str> + Clone) -> Option<String> {
     let plain = written.replace('-', "_").to_lowercase();
     let known = |name: &str| keys.clone().any(|key| key == name.split('.').next().unwrap_or(name));
@@ -221,13 +222,13 @@ pub fn key<'k>(written: &str, keys: impl Iterator<Item = &'k str> + Clone) -> Op
     other.map(|(_, ours)| (*ours).to_owned()).or_else(|| nearest(&plain, keys).map(str::to_owned))
 }
 
-/// Why a key of others is not needed.
+/// Returns why another tool's key is not needed in woodward.
 pub fn needless(written: &str) -> Option<&'static str> {
     let plain = written.replace('-', "_").to_lowercase();
     NEEDLESS.iter().find(|(theirs, _)| *theirs == plain).map(|(_, why)| *why)
 }
 
-/// Did they mean one of these words?
+/// Suggests one of the `allowed` values for an unknown value.
 pub fn word(written: &str, allowed: &[&'static str]) -> Option<&'static str> {
     let plain = written.replace('-', "_").to_lowercase();
     let lower = written.to_lowercase();

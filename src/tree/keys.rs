@@ -1,44 +1,44 @@
-//! Every key of a tree file: its name, what it takes, its default, the part of the work that brings it. The reader,
-//! the hints and the JSON schema are driven by these tables, so they cannot disagree.
+//! The definition of every key of a tree file: its name, type, default and description. The reader, the hints
+//! and the JSON schema all use these tables, so they cannot disagree.
 
-/// One key.
+/// The definition of one key.
 #[derive(Clone, Copy, Debug)]
 pub struct Key {
-    /// Name.
+    /// The name of the key.
     pub name: &'static str,
-    /// What it takes.
+    /// The type of the value.
     pub kind: Kind,
-    /// Default as a person would write it; empty: none.
+    /// The default as it would be written, or an empty string if there is none.
     pub default: &'static str,
-    /// Whether this build honours it.
+    /// Whether the key is implemented.
     pub support: Support,
-    /// One sentence, shown by editors.
+    /// The description that editors show.
     pub about: &'static str,
 }
 
-/// Whether this build honours a key.
+/// Whether a key is implemented.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Support {
-    /// It does what the key says.
+    /// The key is implemented.
     Yes,
-    /// It may come: an error until then.
+    /// The name is reserved, and using it is an error.
     Later,
 }
 
-/// What a key takes.
+/// The type of a key's value.
 #[derive(Clone, Copy, Debug)]
 pub enum Kind {
-    /// `[A-Za-z0-9_.:@-]+`.
+    /// An ID that matches `[A-Za-z0-9_.:@-]+`.
     Id,
     /// Any string.
     Text,
-    /// A path of the file system.
+    /// A file system path.
     Path,
-    /// `"127.0.0.1:8080"`.
+    /// A TCP address, such as `"127.0.0.1:8080"`.
     TcpAddress,
-    /// `"http://127.0.0.1:8080/health"`.
+    /// A URL, such as `"http://127.0.0.1:8080/health"`.
     HttpAddress,
-    /// `"corbaloc::127.0.0.1:3000/Manager"`.
+    /// A CORBA address, such as `"corbaloc::127.0.0.1:3000/Manager"`.
     Corbaloc,
     /// A boolean.
     Boolean,
@@ -46,71 +46,71 @@ pub enum Kind {
     Integer(i64, i64),
     /// A number in this range.
     Number(f64, f64),
-    /// `"10s"`.
+    /// A duration, such as `"10s"`.
     Duration,
-    /// Whole seconds, at least one.
+    /// A duration in whole seconds, at least one.
     Seconds,
-    /// `"10s"`, `"infinity"`.
+    /// A duration or `"infinity"`.
     DurationOrInfinity,
-    /// `"10s"`, `"infinity"`, `"brutal_kill"`.
+    /// A duration, `"infinity"` or `"brutal_kill"`.
     Shutdown,
-    /// `"10M"`.
+    /// A size, such as `"10M"`.
     Size,
-    /// `"10M"`, `"infinity"`.
+    /// A size or `"infinity"`.
     SizeOrInfinity,
-    /// A number from 1 on, `"infinity"`.
+    /// A positive integer or `"infinity"`.
     CountOrInfinity,
-    /// `"150%"`.
+    /// A percentage that may exceed 100, such as `"150%"`.
     Percent,
-    /// `"50%"`.
+    /// A percentage from 0 to 100, such as `"50%"`.
     Share,
-    /// `"0022"`.
+    /// An octal mode or mask, such as `"0022"`.
     Octal,
-    /// `"SIGTERM"`.
+    /// A signal, such as `"SIGTERM"`.
     Signal,
-    /// Exit codes and signals.
+    /// A list of exit codes and signals.
     Statuses,
-    /// A name or a number.
+    /// A user or group, as a name or a numeric ID.
     Account,
-    /// A soft limit, or `"soft:hard"`.
+    /// A resource limit: one value, or `"soft:hard"`.
     Rlimit,
-    /// One of these words.
+    /// One of these keywords.
     Choice(&'static [&'static str]),
     /// A list of strings.
     Strings,
-    /// One string or a list of them.
+    /// One path or a list of paths.
     Paths,
-    /// A command: a list, or one string split at blanks.
+    /// A command: a list of arguments, or one string that is split at whitespace.
     Command,
-    /// One command, or a list of lists.
+    /// One command, or a list of commands that are each a list.
     Commands,
-    /// Names and strings.
+    /// A table of environment variables.
     Environment,
-    /// Names and values.
+    /// A table of tree variables.
     Vars,
-    /// A boolean or a list of names.
+    /// A boolean or a list of variable names.
     Pass,
-    /// `true` only.
+    /// A flag that can only be `true`.
     Yes,
-    /// A table with these keys; `false` takes an inherited one away.
+    /// A table with these keys, or `false` to remove an inherited table.
     Table(Keys),
     /// A list of tables with these keys.
     Tables(Keys),
     /// A table with these keys, or a list of them.
     TableOrTables(Keys),
-    /// One of these words, or a table with these keys.
+    /// One of these keywords, or a table with these keys.
     ChoiceOrTable(&'static [&'static str], Keys),
-    /// `each = { x = ... }`.
+    /// The table of `each = { x = ... }`.
     Each,
-    /// `only = { name = ... }`.
+    /// The table of `only = { name = ... }`.
     Only,
-    /// `[[child]]`.
+    /// The list of `[[child]]` tables.
     Children,
-    /// `[defaults]`.
+    /// The `[defaults]` table.
     Defaults,
-    /// `[child.template]`.
+    /// The `[child.template]` table.
     Template,
-    /// Nothing this build reads.
+    /// The value of a reserved key, which is never read.
     Unread,
 }
 
@@ -122,12 +122,12 @@ const fn coming(name: &'static str, support: Support, about: &'static str) -> Ke
     Key { name, kind: Kind::Unread, default: "", support, about }
 }
 
-/// Words of `restart`.
+/// The values of `restart`.
 pub const RESTART: &[&str] = &["permanent", "transient", "temporary"];
-/// Words of `strategy`.
+/// The values of `strategy`.
 pub const STRATEGY: &[&str] = &["one_for_one", "one_for_all", "rest_for_one", "simple_one_for_one"];
 
-/// Keys of every supervisor, the root too.
+/// The keys of every supervisor, including the root.
 pub const SUPERVISOR: &[Key] = &[
     key("id", Kind::Id, "", "The name used in paths. May contain letters, digits and _ . : @ -"),
     key("description", Kind::Text, "", "A description in free text."),
@@ -181,7 +181,7 @@ pub const SUPERVISOR: &[Key] = &[
     key("template", Kind::Template, "", "The service of which simple_one_for_one starts instances."),
 ];
 
-/// Keys of the root only.
+/// The keys that only the root has.
 pub const ROOT: &[Key] = &[
     key(
         "exhausted",
@@ -211,7 +211,7 @@ pub const ROOT: &[Key] = &[
     ),
 ];
 
-/// Keys of a supervisor that is a child.
+/// The keys that only a nested supervisor has.
 pub const INNER: &[Key] = &[
     key(
         "exhausted",
@@ -225,7 +225,7 @@ pub const INNER: &[Key] = &[
     key("backoff", Kind::Table(&[BACKOFF]), "", "Backoff between restarts of the whole supervisor."),
 ];
 
-/// Keys of every child, supervisor or worker.
+/// The keys of every child, whether it is a supervisor or a service.
 pub const CHILD: &[Key] = &[
     key("restart", Kind::Choice(RESTART), "permanent", "Restart type: which exits cause a restart."),
     key(
@@ -241,7 +241,7 @@ pub const CHILD: &[Key] = &[
     key("autostart", Kind::Boolean, "true", "If false, the child stays down until an operator starts it."),
 ];
 
-/// Keys that say what a worker is; they are not inherited.
+/// The keys that define a service. They are not inherited.
 pub const WORKER: &[Key] = &[
     key("id", Kind::Id, "", "The name used in paths. May contain letters, digits and _ . : @ -"),
     key("description", Kind::Text, "", "A description in free text."),
@@ -293,7 +293,7 @@ pub const WORKER: &[Key] = &[
     coming("credentials", Support::Later, "Secrets passed as files."),
 ];
 
-/// Keys that say how a worker is run; `[defaults]` takes exactly these.
+/// The keys that control how a service runs. `[defaults]` allows exactly these.
 pub const INHERITED: &[Key] = &[
     key("restart", Kind::Choice(RESTART), "permanent", "Restart type: which exits cause a restart."),
     key(
@@ -351,8 +351,8 @@ pub const INHERITED: &[Key] = &[
         "",
         "OOM score adjustment: a higher value makes the kernel more likely to kill the service when memory runs out.",
     ),
-    key("limits", Kind::Table(&[LIMITS]), "", "setrlimit(2)."),
-    key("working_directory", Kind::Path, "", "Default: woodward's own."),
+    key("limits", Kind::Table(&[LIMITS]), "", "Per-process resource limits, as in setrlimit(2)."),
+    key("working_directory", Kind::Path, "", "The working directory of the service. Default: that of woodward."),
     key(
         "directories",
         Kind::Strings,
@@ -507,7 +507,7 @@ pub const CONTAINER: &[Key] = &[
 pub const BACKOFF: &[Key] = &[
     key("immediate", Kind::Integer(0, 1_000_000), "1", "The number of restarts without a delay."),
     key("first", Kind::Duration, "2s", "The first delay."),
-    key("factor", Kind::Number(1.0, 1000.0), "2", "Growth."),
+    key("factor", Kind::Number(1.0, 1000.0), "2", "The factor by which each delay is longer than the previous one."),
     key("max", Kind::Duration, "30s", "The longest delay."),
     key("jitter", Kind::Share, "10%", "The random variation of each delay, in either direction."),
     key(
@@ -531,11 +531,11 @@ pub const LIMIT: &[Key] = &[
     key("retry_after", Kind::Duration, "", "How long to wait before retrying the parked service."),
 ];
 
-/// Keys of one of `listen`.
+/// The keys of one element of `listen`.
 pub const LISTEN: Keys = &[&[
     key("name", Kind::Text, "", "The socket's name in LISTEN_FDNAMES. Default: the service's id."),
     key("stream", Kind::Text, "", "A TCP socket, as \"host:port\". The host is an address, localhost or *."),
-    key("datagram", Kind::Text, "", "UDP, \"host:port\"."),
+    key("datagram", Kind::Text, "", "A UDP socket, as \"host:port\"."),
     key("unix", Kind::Path, "", "The path of a Unix stream socket."),
     key("mode", Kind::Octal, "0666", "With unix: the mode of the socket file."),
     key("user", Kind::Account, "", "With unix: the owner of the socket file. Default: woodward's user."),
@@ -564,7 +564,7 @@ pub const LIMITS: &[Key] = &[
     key("nproc", Kind::Rlimit, "", "Processes of the user."),
     key("rss", Kind::Rlimit, "", "Resident memory, bytes."),
     key("rtprio", Kind::Rlimit, "", "Real-time priority."),
-    key("rttime", Kind::Rlimit, "", "Real-time processor time, microseconds."),
+    key("rttime", Kind::Rlimit, "", "Real-time CPU time, microseconds."),
     key("sigpending", Kind::Rlimit, "", "Queued signals."),
     key("stack", Kind::Rlimit, "", "Stack, bytes."),
 ];
@@ -588,7 +588,7 @@ pub const RATE: &[Key] = &[
 
 /// Keys of `ready`.
 pub const READY: &[Key] = &[
-    key("notify", Kind::Yes, "", "READY=1 on NOTIFY_SOCKET."),
+    key("notify", Kind::Yes, "", "Ready when the service sends READY=1 to NOTIFY_SOCKET."),
     key("fd", Kind::Integer(3, 1023), "", "Ready when the service writes a newline to this file descriptor."),
     key("tcp", Kind::TcpAddress, "", "Ready when host:port accepts a connection."),
     key("unix", Kind::Path, "", "Ready when this Unix socket accepts a connection."),
@@ -618,15 +618,16 @@ pub const READY: &[Key] = &[
     ),
 ];
 
-/// Keys of `ready` and `health` of which one table may have at most one: the inner one replaces the outer one. Every probe belongs
-/// here; else an inherited one stays beside it and may win.
+/// The keys of `ready` and `health` that select a probe. A table may have at most one, and it replaces any
+/// inherited one. Every probe must be listed here. Otherwise an inherited probe would stay in the table and
+/// could take precedence.
 pub const PROBES: &[&str] =
     &["notify", "fd", "tcp", "unix", "http", "exec", "log", "file", "corbaloc", "watchdog"];
 
-/// Those of `ready` that `health` asks again: [`Probe::repeats`](crate::plan::Probe::repeats).
+/// The probes of `ready` that `health` can repeat. See [`Probe::repeats`](crate::plan::Probe::repeats).
 pub const REPEATED: &[&str] = &["tcp", "unix", "http", "exec", "corbaloc"];
 
-/// Keys that only mean something beside their probe.
+/// The keys that apply only to one probe, each with that probe's key.
 pub const PROBE_DETAILS: &[(&str, &str)] = &[("status", "http"), ("contains", "file"), ("max_age", "file")];
 
 /// Keys of `health`.
@@ -654,7 +655,7 @@ pub const HEALTH: &[Key] = &[
         "class",
         Kind::Choice(&["critical", "not_so_critical", "not_critical"]),
         "",
-        "A preset for every: 20s, 40s or 60s, respectively.",
+        "A preset for the check interval (`every`): 20s, 40s or 60s, respectively.",
     ),
     key("every", Kind::Duration, "10s", "The interval between checks."),
     key("timeout", Kind::Duration, "3s", "The timeout for one check."),
@@ -764,7 +765,7 @@ pub const FAILOVER: &[Key] = &[
     ),
 ];
 
-/// Words of `failback`.
+/// The values of `failback`.
 pub const FAILBACK_MODES: &[&str] = &["earned", "manual", "never"];
 
 /// Keys of `timing` as a table.
@@ -829,26 +830,27 @@ pub const FENCING: &[Key] = &[
     ),
 ];
 
-/// A group of tables that together say what a place takes.
+/// The groups of keys that one section of a file allows.
 pub type Keys = &'static [&'static [Key]];
 
-/// The top of a tree file.
+/// The keys at the top level of a tree file.
 pub const AT_ROOT: Keys = &[SUPERVISOR, ROOT];
-/// A supervisor that is a child.
+/// The keys of a nested supervisor.
 pub const AT_INNER: Keys = &[SUPERVISOR, INNER, CHILD];
-/// A worker. What is inherited comes second: `restart` and `significant` are in both.
+/// The keys of a service. `restart` and `significant` are in two groups, and [`find`] returns the one in
+/// [`CHILD`].
 pub const AT_WORKER: Keys = &[WORKER, CHILD, INHERITED];
-/// `[defaults]`.
+/// The keys of `[defaults]`.
 pub const AT_DEFAULTS: Keys = &[INHERITED];
-/// `[child.template]`.
+/// The keys of `[child.template]`.
 pub const AT_TEMPLATE: Keys = &[WORKER, INHERITED];
 
-/// A key of a place.
+/// Returns the first key with this name.
 pub fn find(keys: Keys, name: &str) -> Option<&'static Key> {
     keys.iter().flat_map(|group| group.iter()).find(|key| key.name == name)
 }
 
-/// Names of all keys of a place.
+/// Returns the names of all keys in `keys`.
 pub fn names(keys: Keys) -> impl Iterator<Item = &'static str> + Clone {
     keys.iter().flat_map(|group| group.iter()).map(|key| key.name)
 }

@@ -1,7 +1,11 @@
-//! Files on top of files: a tree file with its layers (`NAME.d/*.toml`), and how one table goes over another.
+//! Reads a tree file with its layers (`NAME.d/*.toml`), and merges tables.
 //!
-//! The same rule serves layers, `include` and inheritance: tables merge key by key, children are matched by their ids,
-//! everything else replaces; a probe replaces the probe below it.
+//! Layers, `include` and inheritance all use the same rules:
+//!
+//! * Tables are merged key by key.
+//! * Children are matched by ID.
+//! * A probe replaces any probe in the base table.
+//! * Every other value replaces the base value.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -13,7 +17,8 @@ use crate::diagnostic::Severity;
 use crate::diagnostic::encoding;
 use crate::diagnostic::source::{self, Source, Span};
 
-/// Reads one file, and tells where it is named if it cannot be read.
+/// Reads and parses one file. If it cannot be read, the error is reported at `named`, the position that
+/// refers to the file.
 pub fn read_file(vars: &mut Variables, path: &Path, scope: usize, named: Option<Span>) -> Option<Table> {
     let wrong = |vars: &mut Variables, why: String| {
         let message = format!("cannot read {}: {why}", path.display());
@@ -39,7 +44,7 @@ pub fn read_file(vars: &mut Variables, path: &Path, scope: usize, named: Option<
         }
     };
     if !text.contains('\n') {
-        // So did Macs once end their lines.
+        // Old Mac files end their lines with a carriage return.
         text = text.replace('\r', "\n");
     }
     let dir = source::directory(path);
@@ -61,7 +66,7 @@ pub fn read_tree(vars: &mut Variables, path: &Path, scope: usize, named: Option<
     Some(tree)
 }
 
-/// Puts a table over another.
+/// Merges `over` into `base`. The values of `over` take precedence.
 pub fn merge(base: &mut Table, over: Table) {
     let mut children = over.overlays;
     for entry in over.entries {
@@ -97,7 +102,8 @@ pub fn merge(base: &mut Table, over: Table) {
     }
 }
 
-/// Puts children over those of the same id, of which the first in the file goes before one of an earlier layer.
+/// Merges each child in `over` into the base child with the same ID, or adds it as an overlay. If several
+/// match, the first one in the file is preferred to one from an earlier layer.
 fn merge_children(base: &mut Table, over: Vec<Table>) {
     let entry = base.entries.iter_mut().find(|entry| entry.key == "child");
     let list = entry.and_then(|entry| match &mut entry.value.data {
@@ -130,7 +136,8 @@ fn merge_children(base: &mut Table, over: Vec<Table>) {
     base.overlays.extend(new);
 }
 
-/// An inner probe takes the outer one away, with all that only means something beside it; so does `class` to `every`.
+/// Removes the base table's probe and its related keys if `over` has a probe. `class` and `every` replace
+/// each other in the same way.
 fn replace_probe(below: &mut Table, over: &Table) {
     let is_probe = |key: &str| keys::PROBES.contains(&key);
     replace_rival(below, over, ["every", "class"]);
@@ -140,7 +147,7 @@ fn replace_probe(below: &mut Table, over: &Table) {
     }
 }
 
-/// Of two keys that exclude each other the inner one takes the outer one away.
+/// Given two mutually exclusive keys, removes each from `below` if `over` has the other.
 fn replace_rival(below: &mut Table, over: &Table, [one, other]: [&str; 2]) {
     for (stays, goes) in [(one, other), (other, one)] {
         if over.has(stays) {
@@ -149,7 +156,7 @@ fn replace_rival(below: &mut Table, over: &Table, [one, other]: [&str; 2]) {
     }
 }
 
-/// An error of the operating system without its number.
+/// Returns the message of an I/O error without its error number.
 pub fn plain(error: &std::io::Error) -> String {
     match error.kind() {
         std::io::ErrorKind::NotFound => "no such file".to_owned(),

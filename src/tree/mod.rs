@@ -1,14 +1,18 @@
-//! Tree files: from TOML text to a [`Plan`], or to *all* the reasons why not.
+//! Reads tree files into a [`Plan`], or reports all the errors that prevent it.
 //!
 //! ```text
 //! text ─ value ─ layers ──┬─ expand ─┬─ supervisor ─┬─ Plan
-//!        (places) (merge) │ (include,│              │
+//!        (spans)  (merge) │ (include,│              │
 //!                         │  each)   └─ worker ─────┘
-//!              rules::shape          decode, variables, environment
+//!                       rules        decode, variables, environment
 //! ```
 //!
-//! Every value keeps its place. A tree is checked as it is written ([`rules`]), then expanded child by child, and each
-//! child is decoded after inheritance with its variables replaced. Keys, kinds and defaults are tables in [`keys`].
+//! 1. The file and its layers are parsed and merged. Every value keeps its position.
+//! 2. The `rules` module checks the tree as it is written.
+//! 3. The tree is expanded child by child.
+//! 4. Each child is decoded after inheritance, with its variables substituted.
+//!
+//! The keys, their types and their defaults are listed in the tables of the `keys` module.
 
 mod addresses;
 mod advice;
@@ -57,7 +61,7 @@ pub use files::Files;
 #[cfg(feature = "full")]
 pub(crate) use layers::plain;
 pub use written_keys::WrittenKey;
-/// Its name in version 0.1.
+/// The name of [`WrittenKey`] in version 0.1.
 #[doc(hidden)]
 pub use written_keys::WrittenKey as Said;
 
@@ -71,29 +75,33 @@ use expand::{Level, Reader};
 use value::{Data, Table, Value};
 use variables::{Context, Datum, Mode, Origin, Variable, Variables};
 
-/// What is said of a tree besides its files.
+/// The options for reading a tree.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// `--var name=value`, in the order given.
+    /// The `--var name=value` flags, in the order given.
     pub vars: Vec<(String, String)>,
-    /// woodward's own environment: for `${env.NAME}`, `WOODWARD_VAR_NAME` and `pass_environment`.
+    /// The environment of woodward, which is used for `${env.NAME}`, `WOODWARD_VAR_NAME` and
+    /// `pass_environment`.
     pub environment: BTreeMap<String, String>,
-    /// Short name of this host: `${host}`. `--var host=` goes before it.
+    /// The short name of this host, which is the value of `${host}` unless `--var host=` overrides it.
     pub host: String,
-    /// The tree runs as an init: PID 1 is given only so long to stop, so an unlimited `shutdown` is a warning.
+    /// Whether woodward runs as PID 1. It then has limited time to stop, so an unlimited `shutdown` produces
+    /// a warning.
     pub init: bool,
-    /// Only the subtree at this path, as a tree of its own; `None`: all of it.
+    /// The path of a subtree to plan as a tree of its own, or `None` for the whole tree.
     pub at: Option<String>,
-    /// What cannot work is an error. Otherwise it is a warning: services may run by the tree.
+    /// Whether a value that cannot work is an error. Otherwise it is only a warning, because services may be
+    /// running from the tree.
     pub strict: bool,
-    /// Where files are read from: the disk.
+    /// The source of the files. The default is the disk.
     pub files: Files,
-    /// Where the tree file will lie when the plan is carried out, if not where it lies now: `${dir}`.
+    /// The directory that the tree file will be in when it runs, if that differs from its current one. It
+    /// determines `${dir}`.
     pub dir: Option<PathBuf>,
 }
 
 impl Options {
-    /// Environment and host name of this process.
+    /// Returns options with the environment and host name of the current process.
     pub fn of_this_process() -> Options {
         let text = |text: std::ffi::OsString| encoding::from_bytes(text.as_encoded_bytes());
         let host = nix::unistd::gethostname().map(text).unwrap_or_default();
@@ -110,36 +118,36 @@ impl Options {
     }
 }
 
-/// Everything that reading a tree file gives.
+/// The result of reading a tree file.
 #[derive(Clone, Debug)]
 pub struct Reading {
     /// The plan, if there are no errors.
     pub plan: Option<Plan>,
-    /// Errors and warnings, file by file in the order of the text.
+    /// The errors and warnings, sorted by file and position.
     pub diagnostics: Vec<Diagnostic>,
-    /// What was written about each child, and where.
+    /// The keys of each child, with their values and positions.
     pub said: Vec<WrittenKey>,
-    /// The root's variables.
+    /// The variables of the root.
     pub variables: Vec<Known>,
 }
 
-/// A variable of the root.
+/// A variable of the root, with its value and origin.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Known {
-    /// Name.
+    /// The name of the variable.
     pub name: String,
-    /// As it would be written.
+    /// The value in TOML syntax.
     pub value: String,
-    /// Literally there, as opposed to computed from others.
+    /// Whether the value is written literally, rather than computed from other variables.
     pub literal: bool,
-    /// `acs.toml:12`, `--var` or `WOODWARD_VAR_NAME`.
+    /// The source of the value, such as `acs.toml:12`, `--var` or `WOODWARD_VAR_NAME`.
     pub origin: String,
-    /// It stands in a file.
+    /// Whether the value comes from a file.
     pub in_file: bool,
 }
 
-/// Reads a tree file, its layers and everything it includes. With the plan come the warnings; without one, all errors
-/// and warnings.
+/// Reads a tree file with its layers and includes. Returns the plan with its warnings, or on failure all
+/// errors and warnings.
 pub fn load(path: &Path, options: &Options) -> Result<(Plan, Vec<Diagnostic>), Vec<Diagnostic>> {
     let reading = reading(path, options, false);
     match reading.plan {
@@ -148,12 +156,12 @@ pub fn load(path: &Path, options: &Options) -> Result<(Plan, Vec<Diagnostic>), V
     }
 }
 
-/// As [`load`], with what `plan` shows besides the plan.
+/// Like [`load`], but also returns the keys and variables that `woodward plan` shows.
 pub fn read(path: &Path, options: &Options) -> Reading {
     reading(path, options, true)
 }
 
-/// The same for a program that has the tree in it, and tasks for the tree.
+/// Reads a tree for a program that embeds woodward, so that the tree may contain tasks.
 pub(crate) fn read_with_tasks(path: &Path, options: &Options) -> Reading {
     let mut vars = Variables::default();
     vars.has_tasks = true;
@@ -209,7 +217,7 @@ fn read_into(mut vars: Variables, path: &Path, options: &Options, tell: bool) ->
     for variable in known.iter().filter(|known| names_a_secret(&known.name)) {
         let text =
             variable.value.parse().ok().and_then(|value: toml::Value| value.as_str().map(str::to_owned));
-        // A short value would be found in every text.
+        // A very short value would match unrelated text.
         secrets.extend(text.filter(|text| text.len() >= 4));
     }
     diagnostics.iter_mut().for_each(|diagnostic| diagnostic.message = hide(&secrets, &diagnostic.message));
@@ -222,19 +230,21 @@ fn read_into(mut vars: Variables, path: &Path, options: &Options, tell: bool) ->
     Reading { plan, diagnostics, said: written, variables: known }
 }
 
-/// The subtree that is wanted.
+/// Restricts the plan to the subtree at `at`, if one is requested.
 fn cut_out(plan: Plan, at: Option<&str>, vars: &mut Variables) -> Option<Plan> {
     let Some(at) = at else { return Some(plan) };
     cut::at(&plan, at)
         .map_err(|error| {
-            let hint = error.instead.as_ref().map(|instead| format!("--at {instead}"));
+            let hint = error.instead.as_ref().map(|instead| format!("try --at {instead}"));
             vars.report.placeless(Severity::Error, error.to_string()).maybe_hint(hint);
         })
         .ok()
 }
 
-/// Declares the root's variables: the file's, over them the environment's, over them the flags. A file of the
-/// environment goes over `${env.NAME}`; its name may itself have variables, so they are declared twice.
+/// Declares the root's variables. Flags override the environment, which overrides the file.
+///
+/// The root's environment files affect `${env.NAME}`, but their paths may themselves contain variables. The
+/// variables are therefore declared twice, before and after those files are read.
 fn declare(reader: &mut Reader, scope: usize, tree: &Table, options: &Options) {
     given(reader, scope, tree, options);
     let context = Context::default();
@@ -261,7 +271,8 @@ fn given(reader: &mut Reader, scope: usize, tree: &Table, options: &Options) {
     }
 }
 
-/// Gives a variable a value from outside, if there is such a variable and the value fits it.
+/// Overrides a variable with a value from a flag or the environment. Reports an unknown variable or a value
+/// of the wrong type.
 fn give(
     vars: &mut Variables,
     scope: usize,
@@ -321,7 +332,7 @@ fn variables_of(vars: &mut Variables, scope: usize) -> Vec<Known> {
     known
 }
 
-/// The id of the root; from now on `${tree}` is known.
+/// Returns the ID of the root, and makes it available as `${tree}`.
 fn id_of(reader: &mut Reader, tree: &Table) -> String {
     let id = match tree.get("id") {
         Some(value) => value.text().and_then(|text| reader.vars.text(value.span, text, &Context::default())),
@@ -338,7 +349,7 @@ fn id_of(reader: &mut Reader, tree: &Table) -> String {
     id
 }
 
-/// Plans the tree.
+/// Plans the root and everything below it. Also returns its failover settings and `before_apply` commands.
 fn root(
     reader: &mut Reader,
     tree: &Table,
@@ -377,7 +388,8 @@ fn root(
     Some((tree, failover, settings.commands("before_apply")))
 }
 
-/// FNV-1a: jitter differs from tree to tree and from host to host, but not from start to start.
+/// Returns an FNV-1a hash as the seed for jitter, so that jitter differs between trees and hosts but not
+/// between starts.
 fn seed(parts: &[&str]) -> u64 {
     let bytes = parts.iter().flat_map(|part| part.bytes().chain([0]));
     bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))

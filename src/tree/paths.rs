@@ -1,6 +1,10 @@
-//! What `check` says of paths that do not lead where they seem to. One rule holds for all keys (`docs/reference/tree-files.md`):
-//! files that are read with the tree are relative to its file, everything else to the service's `working_directory`; `~` and
-//! `$NAME` are letters like others.
+//! Warns about paths that do not mean what they appear to.
+//!
+//! The same rules apply to all keys (see `docs/reference/tree-files.md`):
+//!
+//! * Files that are read together with the tree are relative to the tree file.
+//! * All other paths are relative to the service's `working_directory`.
+//! * `~` and `$NAME` are not expanded.
 
 use super::settings::{Settings, Typed};
 use super::value::{Data, Table, Value};
@@ -9,7 +13,7 @@ use crate::diagnostic::source::Span;
 use crate::plan::WorkerPlan;
 use crate::plan::accounts;
 
-/// Keys with paths, dotted in a table.
+/// The keys whose values are paths. A key inside a table is written with a dot.
 const PATHS: &[&str] = &[
     "working_directory",
     "directories",
@@ -21,7 +25,7 @@ const PATHS: &[&str] = &[
     "listen.unix",
 ];
 
-/// Keys with commands, whose program may be a path.
+/// The keys whose values are commands, where the program may be a path.
 const COMMANDS: &[&str] = &[
     "command",
     "command_on_restart",
@@ -34,7 +38,7 @@ const COMMANDS: &[&str] = &[
     "health.exec",
 ];
 
-/// Keys that hold inside of a container, where nothing of this host is beside them.
+/// The keys whose paths refer to the inside of a container rather than to this host.
 const INSIDE: &[&str] = &[
     "working_directory",
     "command",
@@ -45,7 +49,7 @@ const INSIDE: &[&str] = &[
     "health.exec",
 ];
 
-/// Warnings about the paths of a worker, and about the variables it is given.
+/// Warns about the paths and the environment values of a service.
 pub fn advise(vars: &mut Variables, own: &Table, settings: &Settings, plan: &WorkerPlan) {
     let floating = plan.working_directory.as_ref().is_none_or(|dir| dir.is_relative());
     for key in PATHS.iter().chain(COMMANDS) {
@@ -79,7 +83,7 @@ pub fn advise(vars: &mut Variables, own: &Table, settings: &Settings, plan: &Wor
     }
 }
 
-/// The paths or programs under a key, with the place of the value.
+/// Returns the paths or programs in a key, each with the position of its value.
 fn texts(settings: &Settings, key: &str, is_command: bool) -> Vec<(Span, String)> {
     let (outer, inner) = key.split_once('.').map_or((key, None), |(outer, inner)| (outer, Some(inner)));
     let tables: Vec<&Settings> = match (inner, settings.get(outer)) {
@@ -109,7 +113,7 @@ fn texts(settings: &Settings, key: &str, is_command: bool) -> Vec<(Span, String)
     all
 }
 
-/// `~` and `$HOME` are not replaced, whatever they look like.
+/// Warns about a `~` or `$NAME` that will not be expanded.
 fn literal(vars: &mut Variables, plan: &WorkerPlan, span: Span, text: &str, is_command: bool) {
     if text == "~" || text.starts_with("~/") {
         let home = home(plan).unwrap_or_else(|| "${env.HOME}".to_owned());
@@ -122,7 +126,7 @@ fn literal(vars: &mut Variables, plan: &WorkerPlan, span: Span, text: &str, is_c
         let end = rest.find(|c: char| !(c.is_ascii_alphanumeric() || c == '_')).unwrap_or(rest.len());
         Some(&rest[..end]).filter(|name| !name.is_empty())
     });
-    // Passwords may have a `$` in them; what is set is meant.
+    // Passwords may contain `$`, so warn only about variables that are actually set.
     let known = names.into_iter().find(|name| vars.environment.contains_key(*name)).map(str::to_owned);
     if let Some(name) = known.filter(|_| !is_command) {
         vars.report
@@ -131,7 +135,7 @@ fn literal(vars: &mut Variables, plan: &WorkerPlan, span: Span, text: &str, is_c
     }
 }
 
-/// The home directory of the service's own user.
+/// Returns the home directory of the service's `user`.
 fn home(plan: &WorkerPlan) -> Option<String> {
     let text = plan.identity.user.as_deref()?;
     let number: Option<u32> = text.parse().ok();

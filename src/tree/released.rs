@@ -1,4 +1,5 @@
-//! Names that an earlier release had, for programs that were written against it. Nothing here is used by woodward itself.
+//! Deprecated names from earlier releases, kept for programs that use them. woodward itself does not use
+//! them.
 #![allow(deprecated, reason = "they are made here")]
 
 use woodward_keeper::rights::{Mounting, mounting};
@@ -10,7 +11,7 @@ use super::resources::{Controller, LEAVES, Resources};
 #[deprecated(note = "woodward's own processes may be in any of `LEAVES`")]
 pub const SELF: &str = LEAVES[0];
 
-/// Whether mounts can be made here for somebody who is not root.
+/// Returns whether this host can create mounts for a user other than root.
 #[doc(hidden)]
 #[deprecated(note = "ask `woodward check`: it tries the mounts of each service")]
 pub fn user_namespaces() -> bool {
@@ -18,7 +19,7 @@ pub fn user_namespaces() -> bool {
 }
 
 impl Resources {
-    /// Which controllers it takes, each once.
+    /// Returns the controllers that the limits need, without duplicates.
     #[doc(hidden)]
     #[deprecated(note = "use `given`, which names the limits with their controllers")]
     pub fn controllers(&self) -> impl Iterator<Item = Controller> {

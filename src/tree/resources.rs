@@ -1,4 +1,4 @@
-//! The limits of a service as they are written, and what of them this host cannot hold.
+//! Reads the resource limits of a service, and reports those that this host cannot enforce.
 
 use super::settings::{Settings, Typed};
 use crate::diagnostic::Report;
@@ -9,7 +9,7 @@ pub use crate::plan::resources::*;
 pub use super::released::SELF;
 
 impl Resources {
-    /// As written.
+    /// Reads the limits from a service's decoded table.
     pub fn of(settings: &Settings) -> Resources {
         let number = |key| match settings.get(key)? {
             Typed::Size(number) | Typed::Percent(number) => Some(*number),
@@ -27,7 +27,7 @@ impl Resources {
     }
 }
 
-/// What this host cannot do, and what it does instead.
+/// Reports each limit that this host cannot enforce, and what applies instead.
 pub fn advise(report: &mut Report, settings: &Settings, plan: &WorkerPlan) {
     let mut say = |key: &str, message: &str| {
         if let Some(span) = settings.span(key).filter(|_| settings.get(key) != Some(&Typed::Infinity)) {

@@ -1,4 +1,4 @@
-//! What holds across keys and between siblings.
+//! Checks the rules that relate several keys of a child, or several siblings.
 
 use crate::diagnostic::nearest;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -18,34 +18,36 @@ use super::value::{Data, Table, Value};
 use super::variables::{Context, Mode, Variables};
 use crate::diagnostic::source::Span;
 
-/// A name in `after` that is no sibling.
+/// A name in `after` that is not a sibling.
 pub struct UnknownSibling {
-    /// Who says it.
+    /// The path of the child whose `after` has the name.
     pub path: String,
-    /// The name.
+    /// The unknown name.
     pub name: String,
-    /// Where it stands in the file.
+    /// The position of the name.
     pub span: Span,
-    /// Ids of its siblings.
+    /// The IDs of the child's siblings.
     pub siblings: Rc<BTreeSet<String>>,
 }
 
-/// A child with `command` (or `unit`, `container`) is a worker; a child with any key that only supervisors have is one; anything
-/// else is a worker that lacks its command.
+/// Returns whether a child table defines a service. It does if it has `command`, `unit` or `container`.
+/// Otherwise it is a supervisor if it has any supervisor-only key, and a service with a missing command if it
+/// does not.
 pub fn is_worker(table: &Table) -> bool {
     let only_supervisor =
         |key: &str| keys::find(keys::AT_INNER, key).is_some() && keys::find(keys::AT_WORKER, key).is_none();
     says_what_runs(table) || !table.entries.iter().any(|entry| only_supervisor(&entry.key))
 }
 
-/// Keys of which a worker has at least one.
+/// The keys that define what a service runs. A service needs at least one of them.
 pub const RUNS: [&str; 3] = ["command", "unit", "container"];
 
 fn says_what_runs(table: &Table) -> bool {
     RUNS.iter().any(|key| table.has(key))
 }
 
-/// Checks a tree as written, everything below it too, children that will be left out included.
+/// Checks a supervisor and everything below it as written, before expansion. This includes the children that
+/// will be left out.
 pub fn shape(vars: &mut Variables, table: &Table, keys: Keys, path: &str) {
     let context = Context { mode: Mode::Literal, ..Context::default() };
     decode::table(vars, table, At { keys, name: path, around: None }, &context);
@@ -108,7 +110,7 @@ fn not_a_table(vars: &mut Variables, value: &Value, key: &str) {
     vars.report.error(value.span, format!("`{key}` expects a table, not {kind}"));
 }
 
-/// Keys of a supervisor beside a command.
+/// Reports supervisor keys in a child that has a command.
 fn mixed(vars: &mut Variables, child: &Table, path: &str) {
     let Some(command) = RUNS.iter().find_map(|key| child.entry(key)) else { return };
     for entry in child.entries.iter().filter(|entry| is_supervisors_only(&entry.key)) {
@@ -129,7 +131,7 @@ fn is_supervisors_only(key: &str) -> bool {
     keys::find(keys::AT_INNER, key).is_some() && keys::find(keys::AT_WORKER, key).is_none()
 }
 
-/// A worker's table without what [`mixed`] has reported.
+/// Returns a service's table without the keys that [`report_supervisor_keys`] has reported.
 pub fn without_supervisor_keys(table: &Table) -> Table {
     let mut table = table.clone();
     if says_what_runs(&table) {
@@ -138,7 +140,7 @@ pub fn without_supervisor_keys(table: &Table) -> Table {
     table
 }
 
-/// What holds across the keys of a worker. `own` is what stands at the worker itself.
+/// Checks the rules that relate the keys of a service. `own` is the service's table without inherited keys.
 pub fn worker(vars: &mut Variables, own: &Table, settings: &Settings, oneshot: bool, path: &str) {
     let explained = |entry: &str| {
         hints::key(entry, keys::names(keys::AT_WORKER)).is_some_and(|key| key == "command")
@@ -178,7 +180,7 @@ pub fn worker(vars: &mut Variables, own: &Table, settings: &Settings, oneshot: b
     contained::check(vars, own, settings, path);
 }
 
-/// Keys that a task has; all others are about processes.
+/// The keys that a task may have. All other keys concern processes.
 const OF_TASKS: &[&str] = &[
     "id",
     "description",
@@ -198,7 +200,7 @@ const OF_TASKS: &[&str] = &[
     "health",
 ];
 
-/// What holds for a task of the program that has the tree in it.
+/// Checks the keys of a task, which runs inside a program that embeds the tree.
 pub fn task(vars: &mut Variables, own: &Table, path: &str) {
     if !vars.has_tasks {
         let span = own.entry("kind").map_or(own.span, |entry| entry.value.span);
@@ -213,7 +215,7 @@ pub fn task(vars: &mut Variables, own: &Table, path: &str) {
     }
 }
 
-/// `only = { a = 1, x.field = 2 }` as pairs of names and wanted values.
+/// Flattens `only = { a = 1, x.field = 2 }` into the name, position and wanted value of each condition.
 pub fn conditions<'t>(table: &'t Table, prefix: &str) -> Vec<(String, Span, &'t Value)> {
     let mut all = Vec::new();
     for entry in &table.entries {
@@ -226,8 +228,8 @@ pub fn conditions<'t>(table: &'t Table, prefix: &str) -> Vec<(String, Span, &'t 
     all
 }
 
-/// What holds between siblings: significance, `after`, cycles. Fills in the engine's `after`. Of what is left out the first
-/// `before` are none of them.
+/// Checks the rules between siblings (`significant`, `after` and cycles), and fills in `after` in each
+/// child's specification. The first `before` entries of `reader.left_out` belong to other supervisors.
 pub fn siblings(
     reader: &mut Reader,
     spec: &spec::Supervisor,
@@ -243,7 +245,7 @@ pub fn siblings(
     for made in made.iter_mut() {
         if made.child.significant && spec.auto_shutdown == AutoShutdown::Never {
             let message = format!("{} is significant, but {parent} has auto_shutdown = \"never\"", made.path);
-            reader.report().error(made.span, message).hint("auto_shutdown = \"any_significant\" there");
+            reader.report().error(made.span, message).hint("set auto_shutdown = \"any_significant\" on the supervisor");
         }
         if made.child.significant
             && matches!(made.child.kind, Kind::Supervisor(_))
@@ -261,7 +263,7 @@ pub fn siblings(
         }
         for (name, span) in made.after.clone() {
             if *name == *made.child.id {
-                reader.report().error(span, format!("{} is after itself", made.path));
+                reader.report().error(span, format!("{} lists itself in `after`", made.path));
             } else if ids.contains(&name) {
                 if !made.child.after.iter().any(|id| **id == *name) {
                     made.child.after.push(name.into());
@@ -279,7 +281,7 @@ pub fn siblings(
     cycles(reader, made);
 }
 
-/// A cycle of `after` among siblings, with its path.
+/// Reports each cycle of `after` among siblings, and removes one edge to break it.
 fn cycles(reader: &mut Reader, made: &mut [Made]) {
     let place: BTreeMap<&str, usize> =
         made.iter().enumerate().map(|(at, made)| (&*made.child.id, at)).collect();
@@ -323,10 +325,10 @@ fn cycles(reader: &mut Reader, made: &mut [Made]) {
     }
 }
 
-/// For so many wrong names it is looked which one was meant.
+/// The maximum number of unknown names for which a suggestion is computed.
 const MAX_MEANT: usize = 100;
 
-/// Says of each name in `after` that is no sibling where it is, and what to write there.
+/// Reports each name in `after` that is not a sibling. The hint gives its real path or a similar sibling.
 pub fn unknown_siblings(reader: &mut Reader) {
     let unknown = std::mem::take(&mut reader.unknown_siblings);
     if unknown.is_empty() {
@@ -338,7 +340,8 @@ pub fn unknown_siblings(reader: &mut Reader) {
     for path in workers.chain(reader.supervisors.iter().map(|supervisor| &supervisor.path)) {
         paths.entry(leaf(path)).or_default().push(path.clone());
     }
-    // One wrong name may stand at thousands of children, or thousands of them at one each.
+    // Suggestions are cached and limited, because thousands of children may have the same unknown name, or
+    // each a different one.
     let mut meant: HashMap<(String, String), Option<String>> = HashMap::new();
     for UnknownSibling { path, name, span, siblings } in unknown {
         let below = format!("/{name}");
@@ -358,15 +361,16 @@ pub fn unknown_siblings(reader: &mut Reader) {
     }
 }
 
-/// Which two ancestors are siblings, and what to write there.
+/// Returns a hint for a dependency on `other` in another branch. It names the two ancestors that are
+/// siblings, if there are any.
 fn elsewhere(path: &str, other: &str) -> Option<String> {
     let (mine, theirs): (Vec<&str>, Vec<&str>) = (path.split('/').collect(), other.split('/').collect());
     let same = mine.iter().zip(&theirs).take_while(|(a, b)| a == b).count();
     let (a, b) = (mine.get(same), theirs.get(same));
     match (a, b) {
         (Some(_), Some(b)) => {
-            Some(format!("its path is {other}: set after = [\"{b}\"] on {}", mine[..=same].join("/")))
+            Some(format!("`after` can only name siblings; to wait for {other}, set after = [\"{b}\"] on {}", mine[..=same].join("/")))
         }
-        _ => Some(format!("its path is {other}, which is above or below {path}")),
+        _ => Some(format!("`after` can only name siblings, and {other} is an ancestor or descendant of {path}")),
     }
 }

@@ -1,4 +1,4 @@
-//! The sandbox of a service as it is written, and what of it this host or this user cannot do.
+//! Reads the sandbox keys of a service, and reports those that this host or this user cannot enforce.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,13 +14,14 @@ use crate::plan::{Identity, WorkerPlan, accounts};
 #[allow(deprecated, reason = "programs use it from here")]
 pub use super::released::user_namespaces;
 
-/// Capabilities that a start needs itself.
+/// The numbers of the capabilities that woodward itself needs to set up a service.
 const SETGID: u8 = 6;
 const SETUID: u8 = 7;
 const SETPCAP: u8 = 8;
 
 impl Sandbox {
-    /// As written. `directories` are those of the service: what it may write under `harden = "strict"`.
+    /// Reads the sandbox from a service's decoded table. The service's `directories` stay writable under
+    /// `harden = "strict"`, and `at` resolves a path.
     pub fn of(settings: &Settings, directories: &[PathBuf], at: impl Fn(&str) -> PathBuf) -> Sandbox {
         let strict = settings.word("harden") == Some("strict");
         let set = |key| match settings.get(key) {
@@ -46,7 +47,8 @@ impl Sandbox {
     }
 }
 
-/// Names that are none, paths that are not there, and what woodward cannot do on this host or as this user.
+/// Reports unknown capabilities, missing paths, and restrictions that woodward cannot apply on this host or
+/// as this user.
 pub fn advise(report: &mut Report, settings: &Settings, plan: &WorkerPlan, template: bool) {
     if let (Some(Typed::Strings(names)), Some(span)) =
         (settings.get("capabilities"), settings.span("capabilities"))
@@ -111,7 +113,7 @@ pub fn advise(report: &mut Report, settings: &Settings, plan: &WorkerPlan, templ
     }
 }
 
-/// Whether somebody else than this process is asked for.
+/// Returns whether the identity needs a user or groups other than those of this process.
 fn is_another(identity: &Identity) -> bool {
     let own = (geteuid().as_raw(), getegid().as_raw());
     let number = |text: &str, found: io::Result<Option<u32>>| text.parse().ok().or(found.ok().flatten());
@@ -125,14 +127,15 @@ fn is_another(identity: &Identity) -> bool {
         || !identity.supplementary_groups.is_empty()
 }
 
-/// Whether this kernel's Landlock knows of truncation.
+/// Returns whether this kernel's Landlock can restrict truncation, which needs Linux 6.2.
 fn landlock_is_whole() -> bool {
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let mut numbers = release.split(['.', '-']).map_while(|number| number.parse::<u32>().ok());
     (numbers.next(), numbers.next()) >= (Some(6), Some(2))
 }
 
-/// What does not hold here, or keeps the service from starting: root in a container may do little.
+/// Reports the restrictions that work differently here, or that prevent the service from starting. Even root
+/// may lack privileges in a container.
 fn rights(say: &mut impl FnMut(&str, &str), plan: &WorkerPlan) {
     let sandbox = &plan.sandbox;
     let mounting = if sandbox.needs_mounts() || !sandbox.read_only_paths.is_empty() {

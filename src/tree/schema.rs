@@ -1,11 +1,12 @@
-//! The JSON schema of tree files, made from the tables of [`super::keys`]: editors complete and check by it.
+//! Generates the JSON schema of tree files from the tables in [`super::keys`]. Editors use it for completion
+//! and validation.
 
 use serde_json::{Map, Value, json};
 
 use super::keys::{self, Key, Keys, Kind, Support};
 use super::rules::RUNS;
 
-/// The schema as it is committed, with a newline at the end.
+/// Returns the schema in the form in which it is committed, with a final newline.
 pub fn schema() -> String {
     let mut definitions = Map::new();
     let places = [
@@ -17,7 +18,8 @@ pub fn schema() -> String {
     for (name, keys, required) in places {
         definitions.insert(name.to_owned(), table(keys, required));
     }
-    // Both say so much alike that an editor can only tell them by what runs.
+    // Services and supervisors share many keys, so an editor can only tell them apart by the keys that define
+    // what runs.
     let mut runs: Vec<Value> = RUNS.iter().map(|key| json!({ "required": [key] })).collect();
     runs.push(json!({ "required": ["kind"], "properties": { "kind": { "const": "task" } } }));
     for name in ["worker", "template"] {

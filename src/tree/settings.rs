@@ -1,4 +1,4 @@
-//! What was written in a table, each value of its kind: what decoding gives and plans are made from.
+//! The typed values of a table. Decoding produces them, and plans are built from them.
 
 use std::fmt;
 use std::time::Duration;
@@ -10,10 +10,10 @@ use crate::diagnostic::durations;
 use crate::diagnostic::quantities;
 use crate::diagnostic::source::Span;
 
-/// A value of its kind.
+/// A decoded value.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Typed {
-    /// `false` for a table: the inherited one is taken away.
+    /// `false` in place of a table, which removes the inherited table.
     Off,
     /// A string.
     Text(String),
@@ -21,35 +21,35 @@ pub enum Typed {
     Boolean(bool),
     /// An integer.
     Integer(i64),
-    /// A number.
+    /// A floating-point number.
     Number(f64),
     /// A duration.
     Duration(Duration),
-    /// `"infinity"`.
+    /// The keyword `"infinity"`.
     Infinity,
-    /// `"brutal_kill"`.
+    /// The keyword `"brutal_kill"`.
     BrutalKill,
-    /// Bytes.
+    /// A size in bytes.
     Size(u64),
-    /// Percent.
+    /// A percentage from 0 to 100.
     Share(u8),
-    /// Percent, more than 100 too.
+    /// A percentage that may exceed 100.
     Percent(u64),
-    /// A file mode mask.
+    /// A file mode or mask.
     Mask(u32),
     /// The number of a signal.
     Signal(i32),
-    /// Exit statuses.
+    /// A list of exit statuses.
     Statuses(Vec<Status>),
-    /// Soft and hard.
+    /// A soft and a hard resource limit.
     Rlimit(u64, u64),
-    /// One of the allowed words.
+    /// One of the key's allowed keywords.
     Word(&'static str),
     /// A command, or a list of strings.
     Strings(Vec<String>),
-    /// Commands.
+    /// A list of commands.
     Commands(Vec<Vec<String>>),
-    /// Names and values.
+    /// Environment variables, as names and values.
     Pairs(Vec<(String, String)>),
     /// A table.
     Table(Settings),
@@ -57,36 +57,36 @@ pub enum Typed {
     Tables(Vec<Settings>),
 }
 
-/// A key that was written, with its value and place.
+/// A key that is set in a table, with its decoded value.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Setting {
-    /// Key.
+    /// The name of the key.
     pub key: &'static str,
-    /// Value.
+    /// The decoded value.
     pub typed: Typed,
-    /// Where the value stands.
+    /// The position of the value.
     pub span: Span,
 }
 
-/// What was written in a table.
+/// The decoded keys of one table.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Settings {
-    /// In the order of the text.
+    /// The keys, in the order in which they are written.
     pub all: Vec<Setting>,
 }
 
 impl Settings {
-    /// What was written for a key.
+    /// Returns the value of a key, if it is set.
     pub fn get(&self, key: &str) -> Option<&Typed> {
         self.all.iter().find(|setting| setting.key == key).map(|setting| &setting.typed)
     }
 
-    /// Where it was written.
+    /// Returns the position of a key's value.
     pub fn span(&self, key: &str) -> Option<Span> {
         self.all.iter().find(|setting| setting.key == key).map(|setting| setting.span)
     }
 
-    /// A string.
+    /// Returns the value of a key if it is a string.
     pub fn text(&self, key: &str) -> Option<String> {
         match self.get(key)? {
             Typed::Text(text) => Some(text.clone()),
@@ -94,7 +94,7 @@ impl Settings {
         }
     }
 
-    /// A word.
+    /// Returns the value of a key if it is a keyword.
     pub fn word(&self, key: &str) -> Option<&'static str> {
         match self.get(key)? {
             Typed::Word(word) => Some(word),
@@ -102,7 +102,7 @@ impl Settings {
         }
     }
 
-    /// An integer that fits.
+    /// Returns the value of a key if it is an integer that fits into `N`.
     pub fn integer<N: TryFrom<i64>>(&self, key: &str) -> Option<N> {
         match self.get(key)? {
             Typed::Integer(number) => N::try_from(*number).ok(),
@@ -110,12 +110,12 @@ impl Settings {
         }
     }
 
-    /// A boolean; `false` if not written.
+    /// Returns whether a key is set to `true`.
     pub fn boolean(&self, key: &str) -> bool {
         matches!(self.get(key), Some(Typed::Boolean(true)))
     }
 
-    /// A duration.
+    /// Returns the value of a key if it is a finite duration.
     pub fn duration(&self, key: &str) -> Option<Duration> {
         match self.get(key)? {
             Typed::Duration(duration) => Some(*duration),
@@ -123,7 +123,7 @@ impl Settings {
         }
     }
 
-    /// A list of strings, or the words of a command.
+    /// Returns the value of a key if it is a list of strings or a command.
     pub fn strings(&self, key: &str) -> Option<Vec<String>> {
         match self.get(key)? {
             Typed::Strings(strings) => Some(strings.clone()),
@@ -131,7 +131,7 @@ impl Settings {
         }
     }
 
-    /// Commands.
+    /// Returns the commands in a key, or an empty list if it is not set.
     pub fn commands(&self, key: &str) -> Vec<Vec<String>> {
         match self.get(key) {
             Some(Typed::Commands(commands)) => commands.clone(),
@@ -139,7 +139,7 @@ impl Settings {
         }
     }
 
-    /// A list of tables.
+    /// Returns the tables in a key, or an empty slice if it is not set.
     pub fn tables(&self, key: &str) -> &[Settings] {
         match self.get(key) {
             Some(Typed::Tables(tables)) => tables,
@@ -147,7 +147,7 @@ impl Settings {
         }
     }
 
-    /// A table.
+    /// Returns the value of a key if it is a table.
     pub fn table(&self, key: &str) -> Option<&Settings> {
         match self.get(key)? {
             Typed::Table(table) => Some(table),
@@ -156,7 +156,7 @@ impl Settings {
     }
 }
 
-/// As an inline table.
+/// Formats the table as an inline TOML table.
 impl fmt::Display for Settings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let one = |setting: &Setting| format!("{} = {}", setting.key, setting.typed);
@@ -164,7 +164,7 @@ impl fmt::Display for Settings {
     }
 }
 
-/// As it is written in a file.
+/// Formats the value as it would be written in a tree file.
 impl fmt::Display for Typed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let strings =

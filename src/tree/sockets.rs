@@ -1,4 +1,4 @@
-//! `listen` as it is written, and what holds between the sockets of a tree.
+//! Reads the `listen` key, and checks the sockets of a tree against each other.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -13,7 +13,7 @@ use crate::diagnostic::source::Span;
 pub use crate::plan::sockets::*;
 use crate::plan::{Probe, WorkerPlan};
 
-/// A socket somebody takes.
+/// A socket address that a service listens on, recorded to detect conflicts.
 pub struct Taken {
     key: String,
     address: Option<(bool, SocketAddr)>,
@@ -21,12 +21,12 @@ pub struct Taken {
     span: Span,
 }
 
-/// Whether one of the sockets is lazy: then its service is.
+/// Returns whether any of the service's sockets is lazy, which makes the whole service lazy.
 pub fn is_lazy(settings: &Settings) -> bool {
     settings.tables("listen").iter().any(|table| table.boolean("lazy"))
 }
 
-/// The sockets of a worker.
+/// Returns the sockets of the service `id`. `at` resolves a path.
 pub fn listen(settings: &Settings, id: &str, at: impl Fn(&str) -> PathBuf) -> Vec<Listen> {
     let one = |table: &Settings| {
         let address = None
@@ -45,7 +45,7 @@ pub fn listen(settings: &Settings, id: &str, at: impl Fn(&str) -> PathBuf) -> Ve
     settings.tables("listen").iter().filter_map(one).collect()
 }
 
-/// What holds within one of them.
+/// Checks the keys of one element of `listen`.
 pub fn shape(report: &mut Report, written: &Table) {
     let kinds = ["stream", "datagram", "unix"];
     let mut found = written.entries.iter().filter(|entry| kinds.contains(&entry.key.as_str()));
@@ -70,7 +70,8 @@ pub fn shape(report: &mut Report, written: &Table) {
     }
 }
 
-/// What holds across the keys of a worker. `own` is what stands at the worker itself.
+/// Checks `listen` against the other keys of a service, and records its addresses. `own` is the service's
+/// table without inherited keys.
 pub fn worker(reader: &mut Reader, own: &Table, settings: &Settings, plan: &WorkerPlan, mode: Mode) {
     let Some(span) = settings.span("listen") else { return };
     let path = &plan.path;
@@ -83,7 +84,7 @@ pub fn worker(reader: &mut Reader, own: &Table, settings: &Settings, plan: &Work
         let span = tables.get(n).and_then(|table| table.span("name")).unwrap_or(span);
         if listen.name.is_empty() || listen.name.contains([':', '\0', '\n']) {
             let message = format!("{path}: \"{}\" cannot be the name of a socket", listen.name);
-            report.error(span, message).hint("LISTEN_FDNAMES separates names by colons");
+            report.error(span, message).hint("use a name without colons, because they separate the names in LISTEN_FDNAMES");
         }
         if plan.listen[..n].iter().any(|other| other.name == listen.name) {
             let message = format!("{path}: two sockets are called \"{}\"", listen.name);
@@ -144,10 +145,10 @@ pub fn worker(reader: &mut Reader, own: &Table, settings: &Settings, plan: &Work
     }
 }
 
-/// One port or one file in two sockets.
+/// Reports sockets that use the same port or the same file.
 pub fn twice(reader: &mut Reader) {
     let taken = std::mem::take(&mut reader.sockets);
-    // Only those of one port or of one file can clash.
+    // Only sockets with the same port or file can conflict.
     let mut alike: HashMap<(Option<u16>, &str), Vec<&Taken>> = HashMap::new();
     for second in &taken {
         let port = second.address.map(|(_, address)| address.port());

@@ -1,4 +1,4 @@
-//! From the settings of a supervisor to what the engine is told.
+//! Builds the engine's specification of a supervisor from its decoded table.
 
 use std::time::Duration;
 
@@ -10,12 +10,13 @@ use super::settings::{Settings, Typed};
 use super::value::Table;
 use super::variables::Variables;
 
-/// `intensity` and `period` of tree files; with `semantics = "otp"` OTP's.
+/// Returns the default `intensity` and `period` (in seconds). With `semantics = "otp"`, they are those of
+/// OTP.
 pub fn limit_defaults(otp: bool) -> (u32, u32) {
     if otp { (1, 5) } else { (5, 600) }
 }
 
-/// The flags of a supervisor; its children come later.
+/// Returns the specification of a supervisor, without its children.
 pub fn spec(
     vars: &mut Variables,
     written: &Table,
@@ -74,7 +75,8 @@ pub fn spec(
     }
 }
 
-/// The child that a supervisor is for the supervisor above it.
+/// Returns the specification of a supervisor as a child of its parent. The caller fills in `kind` and
+/// `after`.
 pub fn child(id: &str, settings: &Settings) -> spec::Child {
     spec::Child {
         id: id.into(),
@@ -87,7 +89,7 @@ pub fn child(id: &str, settings: &Settings) -> spec::Child {
     }
 }
 
-/// A restart type.
+/// Converts the value of `restart`.
 pub fn restart(word: Option<&str>, default: Restart) -> Restart {
     match word {
         Some("permanent") => Restart::Permanent,
@@ -97,7 +99,7 @@ pub fn restart(word: Option<&str>, default: Restart) -> Restart {
     }
 }
 
-/// A kind of shutdown.
+/// Converts the value of `shutdown`.
 pub fn shutdown(typed: Option<&Typed>, default: Shutdown) -> Shutdown {
     match typed {
         Some(Typed::Duration(time)) => Shutdown::Time(*time),
@@ -107,7 +109,7 @@ pub fn shutdown(typed: Option<&Typed>, default: Shutdown) -> Shutdown {
     }
 }
 
-/// Delays between restarts; what is not written is the default.
+/// Converts a `backoff` table, using the default for each missing key.
 pub fn backoff(settings: &Settings) -> spec::Backoff {
     let max = settings.duration("max").unwrap_or(Duration::from_secs(30));
     spec::Backoff {
@@ -126,7 +128,7 @@ pub fn backoff(settings: &Settings) -> spec::Backoff {
     }
 }
 
-/// Whole seconds, as the reader has made sure.
+/// Converts a duration to seconds. The decoder has already checked that it has no fraction.
 pub fn seconds(duration: Duration) -> u32 {
     u32::try_from(duration.as_secs()).unwrap_or(u32::MAX)
 }
@@ -139,7 +141,7 @@ fn children_fit_strategy(vars: &mut Variables, written: &Table, strategy: Strate
             vars.report.error(template.key_span, message).within(path);
         } else if child.is_none() && written.overlays.is_empty() {
             let message = format!("{path} has no children");
-            vars.report.error(written.span, message).hint("a [[child]] with `id` and `command`");
+            vars.report.error(written.span, message).hint("add a [[child]] with `id` and `command`");
         }
         return;
     }
@@ -152,7 +154,7 @@ fn children_fit_strategy(vars: &mut Variables, written: &Table, strategy: Strate
         vars.report
             .error(written.span, "simple_one_for_one needs a template")
             .within(path)
-            .hint("[child.template]");
+            .hint("add a [child.template] table");
     }
     if let Some(order) = written.entry("order") {
         vars.report.error(order.key_span, "`order` has no effect under simple_one_for_one").within(path);

@@ -1,12 +1,12 @@
-//! Tables that people write as one value: `output = "/var/log/web.log"`, `ready = "http://..."`. What they mean, as it is
-//! written.
+//! Suggests the table that a user meant when they wrote a single value, as in `output = "/var/log/web.log"`
+//! or `ready = "http://..."`.
 
 use super::addresses;
 use super::value::{Data, Value};
 use super::variables::quoted;
 use crate::diagnostic::quantities::{duration, signal, signal_name};
 
-/// The table that a value under this key stands for.
+/// Returns the inline table, in TOML syntax, that `value` probably stands for under `key`.
 pub fn meant(key: &str, value: &Value) -> Option<String> {
     let text = value.text();
     let number = match value.data {
@@ -53,7 +53,8 @@ pub fn meant(key: &str, value: &Value) -> Option<String> {
     }
 }
 
-/// A file for output, also as systemd names one.
+/// Returns the log file that `text` names, if it looks like one. The prefixes `file:` and `append:` of
+/// systemd are accepted.
 fn file(text: &str) -> Option<&str> {
     let file = text.strip_prefix("file:").or_else(|| text.strip_prefix("append:")).unwrap_or(text);
     (file.contains('/') && !file.starts_with("/dev/") || file.ends_with(".log")).then_some(file)

@@ -1,4 +1,4 @@
-//! Plans of written trees: what is made of them, and what they do when one of their services fails.
+//! Tests of plans that are read from tree files: subtrees, predictions of crashes, and unusual paths.
 
 mod cut {
     use woodward_engine::spec::{self, AutoShutdown, Children, Kind, Restart, Supervisor};
@@ -45,7 +45,7 @@ mod cut {
         plan.workers.iter().map(|worker| worker.path.as_str()).collect()
     }
 
-    /// Every key leads to the worker of that path.
+    /// Asserts that each service's key refers to the plan with that service's path.
     fn keys_fit(plan: &Plan) {
         fn go(plan: &Plan, supervisor: &Supervisor, path: &str) {
             for child in crate::plan::outline::children(supervisor) {
@@ -78,7 +78,7 @@ mod cut {
         let Children::List(children) = &cut.tree.root.children else { panic!("a list") };
         assert_eq!((children.len(), cut.tree.root.intensity), (1, 0));
         assert_eq!(children[0].restart, Restart::Permanent);
-        // Its own deadline stays; that of the whole tree is somebody else's.
+        // The subtree keeps its own stop timeout, and that of the whole tree is dropped.
         assert_eq!(children[0].shutdown, spec::Shutdown::Time(std::time::Duration::from_secs(3)));
         assert_eq!(cut.tree.shutdown, None);
         let inner = at(&plan(), "t/s/inner").unwrap();

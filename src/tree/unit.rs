@@ -1,8 +1,9 @@
-//! `unit`: an existing unit of systemd in the place of a command.
+//! The `unit` key: a service that is an existing systemd unit instead of a command.
 //!
-//! Its process is not ours. What stands for it is one of our own, `attend`, which has systemd start and stop the unit,
-//! is ready when that has started it, and ends as its main process does; so that the engine and the keeper see a child
-//! like any other. Who the unit runs as, with what and where, is said in its own file.
+//! The unit's process is not a child of woodward. A proxy process, `attend`, represents it. The proxy has
+//! systemd start and stop the unit, becomes ready once the unit has started, and exits as the unit's main
+//! process does. The engine and the keeper therefore see an ordinary service. The unit's user, environment
+//! and directory are set in its unit file.
 
 use super::settings::Settings;
 use super::value::Table;
@@ -10,20 +11,20 @@ use super::variables::Variables;
 
 pub use crate::plan::container::OWN;
 
-/// The verb.
+/// The subcommand of the proxy process.
 pub const VERB: &str = "attend";
 
-/// What is started for a unit.
+/// Returns the command of the proxy process for a unit.
 pub fn command(unit: &str) -> Vec<String> {
     [OWN, VERB, unit].map(str::to_owned).to_vec()
 }
 
-/// What runs last: nothing of the unit is left after it, whatever became of the process that stood for it.
+/// Returns the cleanup command, which makes sure that the unit is stopped however its proxy process exited.
 pub fn end(unit: &str) -> Vec<String> {
     [OWN, VERB, "--end", unit].map(str::to_owned).to_vec()
 }
 
-/// Keys that say how a process is started; they belong into the file of the unit.
+/// The keys that control how a process is started. For a unit, they belong in the unit file.
 const IN_ITS_FILE: &[&str] = &[
     "command_on_restart",
     "user",
@@ -57,7 +58,7 @@ const IN_ITS_FILE: &[&str] = &[
     "stop",
 ];
 
-/// What holds for a worker that is a unit. `own` is what stands at the worker itself.
+/// Checks the keys of a service that is a unit. `own` is the service's table without inherited keys.
 pub fn check(vars: &mut Variables, own: &Table, settings: &Settings, path: &str) {
     let Some(entry) = own.entry("unit") else { return };
     if let Some(command) = own.entry("command") {
@@ -65,7 +66,7 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &Settings, path: &str)
         vars.report.error(command.key_span, message).hint("remove `command`: the unit file defines it");
     }
     if let Some(why) = settings.text("unit").and_then(|unit| wrong(&unit)) {
-        let hint = "the full name of a service: \"nginx.service\", \"getty@tty1.service\"";
+        let hint = "use the full name of a service, such as \"nginx.service\" or \"getty@tty1.service\"";
         vars.report.error(entry.value.span, format!("{path}: {why}")).hint(hint);
     }
     for key in IN_ITS_FILE {
@@ -84,7 +85,7 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &Settings, path: &str)
     }
 }
 
-/// What is wrong with a name, if anything is (`systemd.unit(5)`).
+/// Returns why `unit` is not the name of a service that can run, if it is not. See systemd.unit(5).
 fn wrong(unit: &str) -> Option<String> {
     let allowed = |c: char| c.is_ascii_alphanumeric() || ":-_.\\@".contains(c);
     let Some(stem) = unit.strip_suffix(".service").filter(|stem| !stem.is_empty()) else {

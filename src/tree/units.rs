@@ -1,4 +1,5 @@
-//! The readers of [`crate::diagnostic::quantities`] as programs have used them since version 0.1: errors are texts.
+//! The parsers of [`crate::diagnostic::quantities`] with the signatures of version 0.1, in which errors are
+//! strings.
 
 use std::time::Duration;
 
@@ -6,42 +7,42 @@ pub use crate::diagnostic::durations::show;
 use crate::diagnostic::quantities;
 pub use crate::diagnostic::quantities::{exit_code, show_size, signal_name, signal_names};
 
-/// [`quantities::duration`].
+/// Calls [`quantities::duration`].
 pub fn duration(text: &str) -> Result<Duration, String> {
     Ok(quantities::duration(text)?)
 }
 
-/// [`quantities::size`].
+/// Calls [`quantities::size`].
 pub fn size(text: &str) -> Result<u64, String> {
     Ok(quantities::size(text)?)
 }
 
-/// [`quantities::share`].
+/// Calls [`quantities::share`].
 pub fn share(text: &str) -> Result<u8, String> {
     Ok(quantities::share(text)?)
 }
 
-/// [`quantities::percent`].
+/// Calls [`quantities::percent`].
 pub fn percent(text: &str) -> Result<u64, String> {
     Ok(quantities::percent(text)?)
 }
 
-/// [`quantities::octal`].
+/// Calls [`quantities::octal`].
 pub fn octal(text: &str) -> Result<u32, String> {
     Ok(quantities::octal(text)?)
 }
 
-/// [`quantities::signal`].
+/// Calls [`quantities::signal`].
 pub fn signal(text: &str) -> Result<i32, String> {
     Ok(quantities::signal(text)?)
 }
 
-/// [`quantities::rlimit`].
+/// Calls [`quantities::rlimit`].
 pub fn rlimit(text: &str) -> Result<(u64, u64), String> {
     Ok(quantities::rlimit(text)?)
 }
 
-/// A duration to two figures or so: `0.7s`, `30s`, `6m30s`.
+/// Formats a duration approximately: `0.7s`, `30s`, `6m30s`.
 pub fn show_about(duration: Duration) -> String {
     if duration < Duration::from_secs(10) && duration.subsec_millis() >= 50 {
         return format!("{:.1}s", duration.as_secs_f64());

@@ -1,8 +1,8 @@
-//! TOML values that remember where they stand, in the order of the text.
+//! TOML values that keep their source positions and the order of their keys.
 //!
-//! Read by the `toml` crate, which goes on after a syntax error, so that all of them are reported. The crate reads
-//! TOML 1.1; what TOML 1.0 would refuse (an inline table over several lines) is refused here too, so that every other
-//! tool can read a tree file.
+//! The `toml` crate parses the text and continues after a syntax error, so all errors are reported. It
+//! accepts TOML 1.1. This module rejects inline tables that are not valid TOML 1.0, such as one that spans
+//! several lines, so that any other tool can read a tree file.
 
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
@@ -11,27 +11,27 @@ use crate::diagnostic::encoding;
 use crate::diagnostic::source::{FileId, Span};
 use crate::diagnostic::{self, Report};
 
-/// A value and its place.
+/// A TOML value and its position.
 #[derive(Clone, Debug)]
 pub struct Value {
-    /// Where it stands in the file.
+    /// The position of the value in its file.
     pub span: Span,
-    /// What it is.
+    /// The value itself.
     pub data: Data,
 }
 
-/// What a value is.
+/// The contents of a TOML value.
 #[derive(Clone, Debug)]
 pub enum Data {
-    /// A string; variables are still in it.
+    /// A string, with its variables not yet substituted.
     Text(String),
     /// An integer.
     Integer(i64),
-    /// A number with a fraction.
+    /// A floating-point number.
     Float(f64),
     /// A boolean.
     Boolean(bool),
-    /// A date or a time; no key takes one.
+    /// A date or time. No key accepts one.
     Date,
     /// A list.
     List(Vec<Value>),
@@ -42,27 +42,28 @@ pub enum Data {
 /// A table.
 #[derive(Clone, Debug)]
 pub struct Table {
-    /// Its header, or all of an inline table.
+    /// The position of the table's header, or of the whole table if it is inline.
     pub span: Span,
-    /// Its entries.
+    /// The entries, in the order in which they are written.
     pub entries: Vec<Entry>,
-    /// Children that a layer names and the file below it does not (yet): an item of an `each`, or a new child.
+    /// Children from layers that match no child in the base file yet. Each is either an item of an `each` or
+    /// a new child.
     pub overlays: Vec<Table>,
 }
 
 /// A key and its value.
 #[derive(Clone, Debug)]
 pub struct Entry {
-    /// Key.
+    /// The name of the key.
     pub key: String,
-    /// Where the key stands.
+    /// The position of the key.
     pub key_span: Span,
-    /// Value.
+    /// The value of the key.
     pub value: Value,
 }
 
 impl Table {
-    /// An empty one.
+    /// Returns an empty table at `span`.
     pub fn empty(span: Span) -> Table {
         Table { span, entries: Vec::new(), overlays: Vec::new() }
     }
@@ -73,33 +74,33 @@ impl Table {
         entries.chain(self.overlays.iter().map(Table::size)).sum()
     }
 
-    /// An entry by its key.
+    /// Returns the entry for a key.
     pub fn entry(&self, key: &str) -> Option<&Entry> {
         self.entries.iter().find(|entry| entry.key == key)
     }
 
-    /// A value by its key.
+    /// Returns the value of a key.
     pub fn get(&self, key: &str) -> Option<&Value> {
         self.entry(key).map(|entry| &entry.value)
     }
 
-    /// Whether the key is there.
+    /// Returns whether the table has this key.
     pub fn has(&self, key: &str) -> bool {
         self.entry(key).is_some()
     }
 
-    /// Takes an entry out.
+    /// Removes the entry for a key and returns it.
     pub fn take(&mut self, key: &str) -> Option<Entry> {
         let at = self.entries.iter().position(|entry| entry.key == key)?;
         Some(self.entries.remove(at))
     }
 
-    /// A string by its key, as written.
+    /// Returns the value of a key if it is a string. Variables are not substituted.
     pub fn text(&self, key: &str) -> Option<&str> {
         self.get(key).and_then(Value::text)
     }
 
-    /// The tables in the list under a key: `[[child]]`.
+    /// Returns the tables in a list such as `[[child]]`.
     pub fn tables(&self, key: &str) -> impl Iterator<Item = &Table> {
         self.get(key).and_then(Value::list).unwrap_or_default().iter().filter_map(Value::table)
     }
@@ -116,22 +117,22 @@ impl Value {
             }
     }
 
-    /// The string.
+    /// Returns the value if it is a string.
     pub fn text(&self) -> Option<&str> {
         if let Data::Text(text) = &self.data { Some(text) } else { None }
     }
 
-    /// The elements.
+    /// Returns the elements if the value is a list.
     pub fn list(&self) -> Option<&[Value]> {
         if let Data::List(list) = &self.data { Some(list) } else { None }
     }
 
-    /// The table.
+    /// Returns the value if it is a table.
     pub fn table(&self) -> Option<&Table> {
         if let Data::Table(table) = &self.data { Some(table) } else { None }
     }
 
-    /// What it is, with an article.
+    /// Returns the name of the value's type for messages, such as "an integer".
     pub fn kind(&self) -> &'static str {
         match self.data {
             Data::Text(_) => "a string",
@@ -145,7 +146,7 @@ impl Value {
     }
 }
 
-/// Reads the text of a file; syntax errors are reported, what could be read is returned.
+/// Parses a source file. Reports its syntax errors, and returns everything that could be parsed.
 pub fn parse(report: &mut Report, file: FileId) -> Table {
     let text = report.sources.file(file).text.clone();
     let (table, errors) = DeTable::parse_recoverable(&text);
@@ -156,7 +157,7 @@ pub fn parse(report: &mut Report, file: FileId) -> Table {
         let range = error.span().unwrap_or(0..0);
         let message = diagnostic::toml_message(&error).lines().next().unwrap_or("not TOML").to_owned();
         if is_octal(number_at(&text, range.start)) {
-            // Said where the number is read.
+            // This error is reported with a hint when the number is converted.
             continue;
         }
         let twice = if message == "duplicate key" { first_one(&text, &range) } else { None };
@@ -174,7 +175,7 @@ fn span(file: FileId, range: &std::ops::Range<usize>) -> Span {
     Span { file, start: byte(range.start), end: byte(range.end) }
 }
 
-/// The line in which a key that is there twice stands first, in the same table.
+/// Returns the line on which a duplicate key first appears in the same table.
 fn first_one(text: &str, range: &std::ops::Range<usize>) -> Option<usize> {
     let key = text.get(range.clone())?;
     let lines: Vec<&str> = text.get(..range.start)?.lines().map(str::trim_start).collect();
@@ -184,7 +185,7 @@ fn first_one(text: &str, range: &std::ops::Range<usize>) -> Option<usize> {
     Some(at + 1)
 }
 
-/// What to write where the text is no TOML: as word processors, YAML and habit have it.
+/// Returns a hint for a syntax error that comes from a word processor, from YAML, or from missing quotes.
 fn remedy(text: &str, range: &std::ops::Range<usize>) -> Option<String> {
     let rest = text.get(range.start..)?;
     let line = rest.lines().next().unwrap_or_default();
@@ -210,12 +211,13 @@ fn remedy(text: &str, range: &std::ops::Range<usize>) -> Option<String> {
     word.then(|| format!("write \"{value}\""))
 }
 
-/// Quotes that word processors and chats put in the place of `"` and `'`.
+/// Returns whether `c` is one of the quotes that word processors and chat programs substitute for `"` and
+/// `'`.
 fn is_typographic_quote(c: char) -> bool {
     "\u{201c}\u{201d}\u{201e}\u{201f}\u{2018}\u{2019}\u{201a}\u{ab}\u{bb}".contains(c)
 }
 
-/// The digits around a place.
+/// Returns the run of digits around the offset `at`.
 fn number_at(text: &str, at: usize) -> &str {
     let before = text.get(..at).unwrap_or_default();
     let start = before.len() - before.bytes().rev().take_while(u8::is_ascii_digit).count();
@@ -223,7 +225,8 @@ fn number_at(text: &str, at: usize) -> &str {
     &rest[..rest.bytes().take_while(u8::is_ascii_digit).count()]
 }
 
-/// `022`, as shells and supervisord write a mask; TOML has no such number.
+/// Returns whether `digits` is a number such as `022`. Shells and supervisord write masks this way, but TOML
+/// does not allow it.
 fn is_octal(digits: &str) -> bool {
     digits.len() > 1 && digits.starts_with('0') && digits.bytes().all(|b| b.is_ascii_digit())
 }
@@ -240,7 +243,7 @@ impl Convert<'_> {
             .into_iter()
             .map(|(key, value)| {
                 let key_span = span(self.file, &key.span());
-                // A blank that is none has been reported.
+                // A non-breaking space has already been reported as a syntax error.
                 let key = key.into_inner().trim_matches('\u{a0}').to_owned();
                 self.utf8(key_span, &key);
                 Entry { key_span, key, value: self.value(value) }
@@ -286,7 +289,8 @@ impl Convert<'_> {
         Value { span: at, data }
     }
 
-    /// In comments anything may stand; elsewhere it would arrive as something else.
+    /// Reports bytes that are not UTF-8. They are allowed in comments, but in a key or value they would
+    /// change its meaning.
     fn utf8(&mut self, at: Span, text: &str) {
         if let Some(byte) = text.chars().find_map(encoding::raw_byte) {
             let message = format!("the byte 0x{byte:02X} here is not UTF-8: the file may be in Latin-1");
@@ -294,7 +298,7 @@ impl Convert<'_> {
         }
     }
 
-    /// TOML 1.0: no line break between the entries of an inline table, no comma after the last.
+    /// Enforces the TOML 1.0 rules for inline tables: no line breaks between entries, and no trailing comma.
     fn one_line(&mut self, table: &Table) {
         let text = self.report.sources.text(table.span);
         if !(text.starts_with('{') && text.ends_with('}')) {

@@ -1,8 +1,10 @@
-//! `${...}`: scopes of variables, and the substitution of them in strings.
+//! Substitutes `${...}` in strings, and manages the scopes of variables.
 //!
-//! Each file has a scope: its `[vars]`, over which a flag, an environment variable, a layer or the including file may
-//! go. A value sees the scope of the file it is written in, wherever it is used. Variables are computed when first
-//! used, so their order does not matter, and a cycle is found as one that is asked for while it is being computed.
+//! * Each file has its own scope, which holds its `[vars]`. A flag, an environment variable, a layer or the
+//!   including file may override them.
+//! * A value sees the scope of the file in which it is written, wherever it is used.
+//! * Variables are computed on first use, so their order does not matter. A variable that is needed while it
+//!   is being computed is a cycle.
 
 use crate::diagnostic::{encoding, nearest};
 use std::cell::RefCell;
@@ -22,7 +24,7 @@ use crate::diagnostic::source::{Moved, Span};
 use crate::input::limits::{self, Exceeded};
 use crate::plan::command_line;
 
-/// What a variable is.
+/// The value of a variable.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Datum {
     /// A string.
@@ -38,83 +40,84 @@ pub enum Datum {
 /// The current item of an enclosing `each`.
 #[derive(Clone, Debug)]
 pub struct Item {
-    /// `x` of `each.x`.
+    /// The name of the item's variable: the `x` in `each.x`.
     pub name: String,
-    /// Only values of this scope see it.
+    /// The scope in which the item is visible.
     pub scope: usize,
-    /// `${x}`.
+    /// The value of `${x}`, or `None` if the item is a table.
     pub datum: Option<Datum>,
-    /// `${x.field}`.
+    /// The values of `${x.field}`.
     pub fields: BTreeMap<String, Datum>,
-    /// `${x.index}`.
+    /// The value of `${x.index}`.
     pub index: usize,
 }
 
-/// In whose name a value is read.
+/// The context in which a value is expanded.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Context<'a> {
-    /// Enclosing `each` items, the innermost last.
+    /// The items of the enclosing `each` keys, with the innermost last.
     pub items: &'a [Item],
-    /// `${id}` and `${path}`.
+    /// The values of `${id}` and `${path}`, if the value belongs to a child.
     pub me: Option<(&'a str, &'a str)>,
-    /// What is done with variables.
+    /// How variables are treated.
     pub mode: Mode,
 }
 
-/// What is done with variables.
+/// How the variables in a value are treated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
-    /// They are replaced.
+    /// All variables are substituted.
     #[default]
     Replace,
-    /// In a template: they are replaced, but `${arg.name}` stays for the start of an instance.
+    /// Variables are substituted, except that `${arg.name}` is kept until an instance of the template starts.
     Template,
-    /// A value with variables is not looked at: only what is literally there is checked.
+    /// Values with variables are skipped, so that only literal values are checked.
     Literal,
 }
 
-/// A variable with its value.
+/// The value of a variable and its origin.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Variable {
-    /// Value.
+    /// The value.
     pub datum: Datum,
-    /// From where.
+    /// Where the value comes from.
     pub origin: Origin,
 }
 
 /// Where the value of a variable comes from.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Origin {
-    /// A file.
+    /// A position in a file.
     File(Span),
-    /// `--var`.
+    /// A `--var` flag.
     Flag,
-    /// `WOODWARD_VAR_NAME`.
+    /// A `WOODWARD_VAR_NAME` environment variable.
     Environment,
 }
 
-/// Everything a `${...}` can name, and the report of what is wrong.
+/// Everything that a `${...}` can refer to, together with the files and diagnostics of the tree that is being
+/// read.
 #[derive(Clone, Debug, Default)]
 pub struct Variables {
-    /// What is wrong so far.
+    /// The diagnostics so far.
     pub report: Report,
-    /// `${tree}`, once known.
+    /// The value of `${tree}`, once the root's ID is known.
     pub tree: Option<String>,
-    /// `${host}`.
+    /// The value of `${host}`.
     pub host: String,
-    /// Where files are read from.
+    /// The source of the files.
     pub files: Files,
-    /// Whoever reads has tasks for the tree.
+    /// Whether the tree is read by a program that embeds woodward and can run tasks.
     pub has_tasks: bool,
-    /// Where the tree will be carried out, if elsewhere.
+    /// The mapping of paths, if the tree will run from another directory.
     pub moved: Option<Moved>,
-    /// `${env.NAME}`.
+    /// The values of `${env.NAME}`.
     pub environment: BTreeMap<String, String>,
-    /// Names in it that come from an environment file: their values are never shown.
+    /// The names in `environment` that come from an environment file. Their values are never shown.
     pub secrets: BTreeSet<String>,
     used_secrets: BTreeSet<String>,
     scopes: Vec<BTreeMap<String, State>>,
-    /// Variables that are being computed.
+    /// The variables that are being computed, outermost first.
     chain: Vec<String>,
     /// How many `${env.NAME:-...}` enclose the text that is being expanded.
     defaults: usize,
@@ -136,11 +139,11 @@ enum State {
     Broken,
 }
 
-/// Why a `${...}` has no value.
+/// The reason why a `${...}` has no value.
 enum Fault {
-    /// To be reported at this piece of the string.
+    /// An error to report at this range of the string.
     Here { range: Range<usize>, message: String, hint: Option<String> },
-    /// Reported where it was found, or not to be looked at.
+    /// The error has already been reported, or the value is skipped in this mode.
     Silent,
 }
 
@@ -168,28 +171,28 @@ impl Variables {
         Fault::Silent
     }
 
-    /// A new scope of these variables.
+    /// Creates an empty scope and returns its index.
     pub fn scope(&mut self) -> usize {
         self.scopes.push(BTreeMap::new());
         self.scopes.len() - 1
     }
 
-    /// Declares a variable as written in a file.
+    /// Declares a variable with its unevaluated value from a file.
     pub fn declare(&mut self, scope: usize, name: &str, value: Value) {
         self.scopes[scope].insert(name.to_owned(), State::Written(value));
     }
 
-    /// Gives a variable a value from outside of its file.
+    /// Overrides a variable with a value from outside its file.
     pub fn set(&mut self, scope: usize, name: &str, variable: Variable) {
         self.scopes[scope].insert(name.to_owned(), State::Known(variable));
     }
 
-    /// The declared names of a scope.
+    /// Returns the names that are declared in a scope.
     pub fn names(&self, scope: usize) -> Vec<String> {
         self.scopes[scope].keys().cloned().collect()
     }
 
-    /// How a variable is written, while it has not been computed.
+    /// Returns a variable's value as it is written, if it has not been evaluated yet.
     pub fn written(&self, scope: usize, name: &str) -> Option<&Value> {
         match self.scopes[scope].get(name) {
             Some(State::Written(value)) => Some(value),
@@ -197,7 +200,8 @@ impl Variables {
         }
     }
 
-    /// Computes all variables of a scope; what has been forgotten since is computed anew.
+    /// Evaluates all variables of a scope and returns the valid ones. A variable that was declared again is
+    /// evaluated again.
     pub fn compute(&mut self, scope: usize) -> Vec<(String, Variable)> {
         let mut all = Vec::new();
         for name in self.names(scope) {
@@ -208,7 +212,8 @@ impl Variables {
         all
     }
 
-    /// Replaces the variables in a string. `None`: reported, or not to be looked at in this mode.
+    /// Substitutes the variables in a string. Returns `None` if an error was reported, or if the value is
+    /// skipped in this mode.
     pub fn replace(&mut self, span: Span, text: &str, context: &Context<'_>) -> Option<Datum> {
         if self.report.is_stopped() {
             return None;
@@ -224,7 +229,7 @@ impl Variables {
         }
     }
 
-    /// The same where a string is wanted.
+    /// Like [`Variables::expand`], but the result must not be a list.
     pub fn text(&mut self, span: Span, text: &str, context: &Context<'_>) -> Option<String> {
         match self.replace(span, text, context)? {
             Datum::List(_) => {
@@ -235,7 +240,8 @@ impl Variables {
         }
     }
 
-    /// The place of a piece of a string, if the string stands in the file as it is; else all of it.
+    /// Returns the span of `range` within a string value. If the string differs from its source text, for
+    /// example because of escapes, returns the whole `span`.
     pub fn inside(&self, span: Span, text: &str, range: &Range<usize>) -> Span {
         let written = self.report.sources.text(span);
         let quotes = match written {
@@ -296,7 +302,7 @@ impl Variables {
         Ok(Datum::Text(out))
     }
 
-    /// What stands between the braces.
+    /// Evaluates the text between the braces of one `${...}`.
     fn one(&mut self, span: Span, inner: &str, context: &Context<'_>) -> Result<Datum, Fault> {
         if let Some(rest) = inner.trim_start().strip_prefix("env.") {
             let name =
@@ -335,7 +341,7 @@ impl Variables {
         datum
     }
 
-    /// A variable of the environment.
+    /// Returns an environment variable, and records its use if it is a secret.
     fn env(&mut self, name: &str) -> Option<String> {
         if self.secrets.contains(name) || is_secret_name(name) {
             self.used_secrets.insert(name.to_owned());
@@ -343,7 +349,7 @@ impl Variables {
         self.environment.get(name).cloned()
     }
 
-    /// The secrets of the environment that something in the tree was made with.
+    /// Returns the values of the secret environment variables that the tree refers to.
     pub fn used_secrets(&self) -> Vec<String> {
         let values = self.used_secrets.iter().filter_map(|name| self.environment.get(name));
         values.filter(|value| !value.is_empty()).cloned().collect()
@@ -376,7 +382,7 @@ impl Variables {
         }
     }
 
-    /// The value of a name.
+    /// Returns the value of a name: an `each` item, a built-in variable, or a variable of the file's scope.
     fn name(
         &mut self,
         span: Span,
@@ -438,16 +444,17 @@ impl Variables {
         let hint = nearest(name, known).map(|name| format!("did you mean `{name}`?"));
         let environment = match self.environment.contains_key(name) {
             true => Some(format!("did you mean `env.{name}`?")),
-            // Spelled as variables of the environment are, by somebody whose files are read where they are set.
+            // An upper-case name is probably meant as an environment variable that is set where the tree will
+            // run.
             false if name.chars().all(|c| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_') => {
-                Some(format!("write ${{env.{name}:-...}}, or $${{{name}}} for a shell"))
+                Some(format!("write ${{env.{name}:-...}}, or $${{{name}}} for a shell to expand it"))
             }
             false => None,
         };
         Fault::Here { range, message: format!("unknown variable `{name}`"), hint: hint.or(environment) }
     }
 
-    /// A variable of `[vars]`, computed if it has not been yet. `None`: there is no such.
+    /// Returns a variable of `[vars]`, evaluating it if necessary, or `None` if it is not declared.
     fn variable(&mut self, scope: usize, name: &str) -> Result<Option<Variable>, Fault> {
         let Some(state) = self.scopes[scope].get_mut(name) else { return Ok(None) };
         let value = match std::mem::replace(state, State::Busy) {
@@ -483,12 +490,12 @@ impl Variables {
         variable.map(Some).ok_or(Fault::Silent)
     }
 
-    /// The value of a variable as it is written in a file.
+    /// Evaluates the value of a variable outside any child or `each`.
     pub fn datum(&mut self, value: &Value) -> Option<Datum> {
         self.datum_in(value, &Context::default())
     }
 
-    /// A string, integer, boolean or list of strings, variables replaced.
+    /// Evaluates a string, integer, boolean or list of strings, substituting its variables.
     pub fn datum_in(&mut self, value: &Value, context: &Context<'_>) -> Option<Datum> {
         match &value.data {
             Data::Text(text) => self.replace(value.span, text, context),
@@ -505,7 +512,7 @@ impl Variables {
         }
     }
 
-    /// A list of strings; an element that is only a list is spliced in.
+    /// Expands a list of strings. An element that expands to a list is spliced in.
     pub fn list(&mut self, list: &[Value], context: &Context<'_>) -> Option<Vec<String>> {
         let mut all = Some(Vec::new());
         let mut spliced = 0;
@@ -514,7 +521,7 @@ impl Variables {
                 Data::Text(text) => self.replace(element.span, text, context),
                 _ => {
                     let kind = element.kind();
-                    self.report.error(element.span, format!("{kind} in a list of strings"));
+                    self.report.error(element.span, format!("expected a string in this list, found {kind}"));
                     None
                 }
             };
@@ -547,7 +554,7 @@ impl Datum {
         }
     }
 
-    /// As elements of a list: a list is its own, anything else is one.
+    /// Returns the elements of a list. Any other value becomes a single element.
     pub fn elements(self) -> Vec<String> {
         match self {
             Datum::List(list) => list,
@@ -555,7 +562,7 @@ impl Datum {
         }
     }
 
-    /// The integer it is or is spelled by.
+    /// Returns the value as an integer, parsing it if it is a string.
     pub fn integer(&self) -> Option<i64> {
         match self {
             Datum::Integer(number) => Some(*number),
@@ -564,7 +571,7 @@ impl Datum {
         }
     }
 
-    /// The boolean it is or is spelled by.
+    /// Returns the value as a boolean, parsing it if it is a string.
     pub fn boolean(&self) -> Option<bool> {
         match self {
             Datum::Boolean(boolean) => Some(*boolean),
@@ -573,7 +580,7 @@ impl Datum {
         }
     }
 
-    /// A text from outside, read as what this variable is.
+    /// Parses `text` as a value of the same type as this one.
     pub fn like(&self, text: &str) -> Option<Datum> {
         match self {
             Datum::Text(_) => Some(Datum::Text(text.to_owned())),
@@ -584,7 +591,7 @@ impl Datum {
     }
 }
 
-/// Plain: as it is put into a string. Alternate: as it is written in a file.
+/// The plain form is the text that is substituted into strings. The alternate form (`{:#}`) is TOML syntax.
 impl std::fmt::Display for Datum {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
@@ -599,7 +606,7 @@ impl std::fmt::Display for Datum {
     }
 }
 
-/// A string as TOML writes it.
+/// Returns `text` as a TOML string literal.
 pub fn quoted(text: &str) -> String {
     let mut out = String::from("\"");
     for c in text.chars() {
@@ -636,7 +643,7 @@ impl Item {
         let (message, hint) = match field {
             None => (
                 format!("`{name}` is a table"),
-                fields().next().map(|field| format!("name a field: `{name}.{field}`")),
+                fields().next().map(|field| format!("use one of its fields, such as `{name}.{field}`")),
             ),
             Some(field) => (
                 format!("this `{name}` has no field `{field}`"),
@@ -647,22 +654,22 @@ impl Item {
     }
 }
 
-/// What a shell would make of the text between the braces, and how that is written here.
+/// Returns a hint for the contents of a `${...}` that look like shell syntax.
 fn for_a_shell(inner: &str) -> Option<String> {
     let begins = inner.starts_with(|c: char| c.is_ascii_alphabetic() || "_#!@*?".contains(c));
     let name = inner.find(|c: char| !(c.is_ascii_alphanumeric() || c == '_')).unwrap_or(inner.len());
     let rest = &inner[name..];
     if name > 0 && (rest.starts_with(":-") || rest.starts_with(":?")) {
-        return Some(format!("write ${{env.{inner}}}, or $${{{inner}}} for a shell"));
+        return Some(format!("write ${{env.{inner}}}, or $${{{inner}}} for a shell to expand it"));
     }
-    (begins && !inner.contains(' ')).then(|| format!("write $${{{inner}}} for a shell"))
+    (begins && !inner.contains(' ')).then(|| format!("write $${{{inner}}} for a shell to expand it"))
 }
 
 fn here(range: Range<usize>, message: impl Into<String>) -> Fault {
     Fault::Here { range, message: message.into(), hint: None }
 }
 
-/// In a template, what comes out of a variable is not looked at again when an instance is started.
+/// Escapes `${` in a template, so that the value of a variable is not expanded again when an instance starts.
 fn escape(datum: Datum, mode: Mode) -> Datum {
     match datum {
         Datum::Text(text) if mode == Mode::Template && !text.starts_with("${arg.") => {
@@ -673,7 +680,7 @@ fn escape(datum: Datum, mode: Mode) -> Datum {
 }
 
 impl Fault {
-    /// The same fault in a text that begins so many bytes earlier.
+    /// Shifts the error's range by `by` bytes, for an enclosing text that starts that much earlier.
     fn moved(self, by: usize) -> Fault {
         match self {
             Fault::Here { range, message, hint } => {
@@ -683,7 +690,7 @@ impl Fault {
         }
     }
 
-    /// The same fault; if something else is to be written for all of `${...}`, about that.
+    /// Widens the error's range to the whole `${...}` if its hint is a replacement for all of it.
     fn whole(self, variable: &Range<usize>) -> Fault {
         match self {
             Fault::Here { message, hint: Some(hint), .. } if hint.starts_with("write $") => {
@@ -693,7 +700,7 @@ impl Fault {
         }
     }
 
-    /// The same fault, about all of a text.
+    /// Widens the error's range to all of `text`.
     fn all(self, text: &str) -> Fault {
         match self {
             Fault::Here { message, hint, .. } => Fault::Here { range: 0..text.len(), message, hint },

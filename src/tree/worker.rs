@@ -1,4 +1,4 @@
-//! From the merged table of a worker to its plan and to what the engine is told.
+//! Builds the plan of a service, and its specification for the engine, from its merged table.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -32,7 +32,7 @@ use crate::plan::{
     WorkerPlan,
 };
 
-/// Plans a worker; also what it is after, and where that is said.
+/// Plans a service. Returns its specification, and the names in its `after` with their positions.
 pub fn worker(
     reader: &mut Reader,
     own: &Table,
@@ -95,7 +95,8 @@ pub fn worker(
     paths::advise(&mut reader.vars, own, &settings, &plan);
     let after = after_of(&mut reader.vars, own, &context);
     let stop_signal = plan.stop.signal;
-    // Hooks after readiness are part of it: the worker says when all of it is done.
+    // The `after_ready` hooks are part of readiness, so the engine must wait until the worker reports that
+    // they are done.
     let probe = plan.ready.is_some() || !plan.after_ready.is_empty();
     let key = reader.add_worker(plan);
 
@@ -135,7 +136,7 @@ pub fn worker(
     (child, after)
 }
 
-/// What a child is after.
+/// Returns the names in a child's `after`, with their positions.
 pub fn after_of(vars: &mut Variables, table: &Table, context: &Context<'_>) -> Vec<(String, Span)> {
     let Some(value) = table.get("after") else { return Vec::new() };
     let mut after = Vec::new();
@@ -190,7 +191,7 @@ fn plan(
     let working_directory = settings.text("working_directory").map(|dir| encoding::to_path(&dir));
     let lazy = sockets::is_lazy(settings);
     let id = path.rsplit('/').next().unwrap_or_default().to_owned();
-    // That of a container is inside; the files of the service are the host's.
+    // A container's working directory is inside it, but the service's own files are on the host.
     let base = working_directory.as_ref().filter(|_| settings.table("container").is_none());
     let at = |path: &str| {
         let path = encoding::to_path(path);
@@ -201,7 +202,7 @@ fn plan(
     let ready = settings.table("ready").filter(|_| !oneshot && !lazy).and_then(|table| probe(table, at));
     let health_probe = settings.table("health").and_then(|table| probe(table, at));
     let unit = settings.text("unit");
-    // What stands for a unit or a container says when that has started.
+    // The proxy process of a unit or container reports when that has started.
     let stands = (unit.is_some() || settings.table("container").is_some()) && !oneshot && !lazy;
     let ready = ready.or_else(|| stands.then_some(Probe::Notify));
     let directories: Vec<PathBuf> =
@@ -268,7 +269,7 @@ fn identity(settings: &Settings) -> Identity {
         Typed::Rlimit(soft, hard) => Some((*resource, *soft, *hard)),
         _ => None,
     };
-    // `www-data:adm`, as docker and chown have it.
+    // `user` may also name a group, as in `www-data:adm` for Docker and chown.
     let written = settings.text("user");
     let both = written.as_deref().and_then(|user| user.split_once(':'));
     let both = both.filter(|(user, group)| !user.is_empty() && !group.is_empty());

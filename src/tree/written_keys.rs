@@ -1,4 +1,4 @@
-//! What was said about each child, key by key, and where: the lines of `plan FILE PATH`.
+//! Records the value and position of each key of each child, for the output of `plan FILE PATH`.
 
 use super::environment::{Environment, From};
 use super::expand::Reader;
@@ -7,23 +7,23 @@ use super::settings::{Settings, Typed};
 use super::variables::quoted;
 use crate::diagnostic::source::{Place, Sources};
 
-/// A key of a child, with its value after variables and inheritance.
+/// One key of a child, with its value after inheritance and variable substitution.
 #[derive(Clone, Debug, PartialEq)]
 pub struct WrittenKey {
-    /// Path of the child or supervisor.
+    /// The path of the service or supervisor.
     pub path: String,
-    /// Key, dotted in a table.
+    /// The name of the key. A key inside a table is written with dots.
     pub key: String,
-    /// As it would be written; `(not shown)` for a value from an environment file.
+    /// The value in TOML syntax, or `(not shown)` if it comes from an environment file.
     pub value: String,
-    /// Where it stands; `None`: a default.
+    /// The position of the value, or `None` if it is a default.
     pub place: Option<Place>,
 }
 
-/// Tables whose defaults hold although nothing is written.
+/// The tables whose defaults apply even if the table is not written.
 const ALWAYS: &[&str] = &["backoff", "ready", "stop"];
 
-/// Remembers what was written about a child, and the defaults of what was not.
+/// Records the keys that are set for a child, and the defaults of those that are not.
 pub fn say(reader: &mut Reader, path: &str, settings: &Settings, at: Keys, otp: bool) {
     let Some(list) = &mut reader.written else { return };
     written(list, &reader.vars.report.sources, path, settings, "");
@@ -57,7 +57,7 @@ pub fn say(reader: &mut Reader, path: &str, settings: &Settings, at: Keys, otp: 
     }
 }
 
-/// Remembers where the variables of an environment come from; not those that are woodward's own.
+/// Records the source of each environment variable, except those that are inherited from woodward.
 pub fn environment(reader: &mut Reader, path: &str, environment: &Environment) {
     let Some(list) = &mut reader.written else { return };
     for (name, (value, from)) in environment {
@@ -91,7 +91,7 @@ fn defaults(into: &mut Vec<(String, String)>, table: &Settings, inner: Keys, nam
     into.extend(left.map(|key| (format!("{name}.{}", key.name), default(key, false))));
 }
 
-/// A default as it would be written.
+/// Returns the default of a key in TOML syntax.
 fn default(key: &Key, otp: bool) -> String {
     let text = match (key.name, otp) {
         ("intensity", true) => "1",

@@ -1,4 +1,5 @@
-//! Hints are followed as a person would: what is underlined becomes what the hint says, and the file is checked again.
+//! Tests that hints work. Each test follows a hint as a user would, by replacing the underlined text with the
+//! suggestion, and checks the file again.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -16,7 +17,7 @@ fn options() -> Options {
     }
 }
 
-/// What is wrong with a text that stands in the place of this file.
+/// Returns the errors in `text`, read as if it were in the same directory as `file`.
 fn errors(file: &Path, text: &str) -> Vec<Diagnostic> {
     let dir = file.parent().expect("a sample is in a directory");
     let beside =
@@ -32,7 +33,7 @@ fn errors(file: &Path, text: &str) -> Vec<Diagnostic> {
         .collect()
 }
 
-/// What a hint says is to be written; `None`: it explains, and somebody has to think.
+/// Returns the replacement text that a hint suggests, or `None` if the hint only explains what to do.
 fn written(hint: &str) -> Option<String> {
     if let Some(rest) = hint.strip_prefix("did you mean ") {
         let word = rest.strip_suffix('?')?;
@@ -47,7 +48,7 @@ fn written(hint: &str) -> Option<String> {
     Some(rest[..end].to_owned())
 }
 
-/// The text with a hint followed.
+/// Returns `text` with the suggestion `instead` applied at the diagnostic's position.
 fn follow(text: &str, diagnostic: &Diagnostic, instead: &str) -> String {
     let place = diagnostic.place.as_ref().expect("a hint is about a place");
     let (_, width) = diagnostic.excerpt.as_ref().expect("an error shows its line");
@@ -60,9 +61,9 @@ fn follow(text: &str, diagnostic: &Diagnostic, instead: &str) -> String {
     let is_entry =
         instead.split_once(" = ").is_some_and(|(key, _)| key.chars().all(|c| c.is_ascii_lowercase()));
     let range = match key {
-        // Another key, with its value.
+        // The suggestion is a different key with its value.
         Some(key) if is_entry => key..end,
-        // A piece of a string, which gives way to a list.
+        // The underlined text is part of a string, and the suggested list replaces the whole string.
         None if instead.starts_with('[') => line.find('=').map_or(start, |at| at + 2)..line.len(),
         _ if instead.is_empty() => 0..line.len(),
         _ => start..end,
@@ -71,7 +72,7 @@ fn follow(text: &str, diagnostic: &Diagnostic, instead: &str) -> String {
     lines.join("\n")
 }
 
-/// Follows all hints, again and again, until there is none that says what to write.
+/// Applies hints until no remaining hint suggests a replacement. Returns the final text and its errors.
 fn followed(file: &Path, text: &str) -> (String, Vec<Diagnostic>) {
     let mut text = text.to_owned();
     for _ in 0..40 {
@@ -88,7 +89,7 @@ fn followed(file: &Path, text: &str) -> (String, Vec<Diagnostic>) {
     panic!("{}: the hints lead in a circle\n{text}", file.display());
 }
 
-/// What a person does who follows the hints that explain: in this sample this text becomes that.
+/// The edits that a user would make for hints that only explain: the sample, the old text and the new text.
 const THOUGHT: &[(&str, &str, &str)] = &[
     ("after_elsewhere", "after = [\"db\"]\n", ""),
     ("after_elsewhere", "id = \"s\"\n", "id = \"s\"\nafter = [\"db\"]\n"),
@@ -179,7 +180,7 @@ fn every_hint_of_the_invalid_samples_works_when_it_is_followed() {
             .map(|diagnostic| diagnostic.message)
             .collect();
         let mut thoughts: Vec<_> = THOUGHT.iter().filter(|(of, ..)| *of == name).collect();
-        // Some explain what another hint has led to.
+        // Some edits apply only to text that another hint has produced.
         for _ in 0..2 {
             thoughts.retain(|(_, from, to)| {
                 let is_new = text.contains(from);
@@ -196,7 +197,7 @@ fn every_hint_of_the_invalid_samples_works_when_it_is_followed() {
     assert!(wrong.is_empty(), "{wrong}");
 }
 
-/// Ordinary spellings of people who come from elsewhere end in a tree that is planned, by the hints alone.
+/// The hints alone must turn the usual spellings of other tools into a valid tree.
 #[test]
 fn the_words_of_others_lead_to_a_tree_that_runs() {
     let file = Path::new("tests/config/invalid/x.toml");

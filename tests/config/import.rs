@@ -1,5 +1,5 @@
-//! `woodward import acs-cdb`: databases of every shape with the trees they give, damaged files with what is said of
-//! them, and imports over trees that are there already. `WOODWARD_UPDATE=1` writes what is expected anew.
+//! Tests of `woodward import acs-cdb`: the trees for databases of every layout, the errors for malformed
+//! files, and imports over existing trees. `WOODWARD_UPDATE=1` regenerates the expected files.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use woodward::acs::{self, File, Input};
 
 const CASES: &str = "tests/config/acs-cdb";
 
-/// Compares with what is written, or writes it.
+/// Compares `actual` with an expected file, or rewrites that file if `WOODWARD_UPDATE` is set.
 fn compare(expected: &Path, actual: &str, wrong: &mut Vec<String>) {
     if std::env::var_os("WOODWARD_UPDATE").is_some() {
         fs::create_dir_all(expected.parent().expect("a directory")).expect("a directory");
@@ -19,7 +19,8 @@ fn compare(expected: &Path, actual: &str, wrong: &mut Vec<String>) {
     }
 }
 
-/// Runs `woodward import acs-cdb` in a directory; code and what it said, with `OUT` for the directory of trees.
+/// Runs `woodward import acs-cdb` in `dir`. Returns its exit code and its output, with the output directory
+/// replaced by `OUT`.
 fn import(dir: &Path, out: &Path, args: &[&str]) -> (i32, String) {
     let run = Command::new(env!("CARGO_BIN_EXE_woodward"))
         .args(["import", "acs-cdb", "."])
@@ -33,7 +34,7 @@ fn import(dir: &Path, out: &Path, args: &[&str]) -> (i32, String) {
     (status.code().expect("an exit code"), text.replace(&*out.to_string_lossy(), "OUT"))
 }
 
-/// The hosts that have a tree.
+/// Returns the hosts for which a tree was written.
 fn hosts(out: &Path) -> Vec<String> {
     let mut hosts: Vec<String> = fs::read_dir(out)
         .expect("trees")
@@ -76,7 +77,8 @@ fn databases_give_the_trees_that_are_written_beside_them() {
     assert!(wrong.is_empty(), "WOODWARD_UPDATE=1 writes it anew:\n{}", wrong.join("\n"));
 }
 
-/// A file of `damaged/` in its place; the word before the first `-` says what it is.
+/// Returns an input that contains one file from `damaged/`. The part of its name before the first `-`
+/// determines its role.
 fn damaged(path: &Path) -> Input {
     let name = path.file_name().expect("a name").to_string_lossy().into_owned();
     let kind = name.split('-').next().unwrap_or_default();
@@ -121,7 +123,7 @@ fn every_damaged_file_is_refused_with_its_line_and_column() {
     assert!(wrong.is_empty(), "WOODWARD_UPDATE=1 writes it anew:\n{}", wrong.join("\n"));
 }
 
-/// A database in a directory of its own.
+/// An ACS database in a temporary directory.
 struct Site {
     dir: tempfile::TempDir,
     out: PathBuf,
@@ -154,7 +156,7 @@ impl Site {
         fs::read_to_string(self.tree(host)).expect("a tree")
     }
 
-    /// An import that ends with this code and says all of this.
+    /// Runs an import, and asserts that it exits with `code` and prints all of `texts`.
     fn import(&self, args: &[&str], code: i32, texts: &[&str]) -> String {
         let mut all = vec!["--manager-host", "gas01", "--host", "gas01"];
         all.extend(args);
@@ -200,7 +202,7 @@ fn an_import_shows_what_it_changes_and_containers_keep_their_ports() {
         let words = stanza.expect("a container").split("tcp = \"${addr}:").nth(1).expect("a port").to_owned();
         words.split('"').next().expect("a port").to_owned()
     };
-    // b stays where it was, a takes the place that d has left, e the next.
+    // `b` keeps its port, `a` takes the one that `d` freed, and `e` takes the next.
     assert_eq!([ports("b"), ports("a"), ports("e")], ["${ports}", "${ports + 2}", "${ports + 4}"]);
     checked(&site.tree("gas01"));
 }
@@ -255,7 +257,7 @@ fn a_damaged_record_writes_nothing() {
     let site = Site::new(&["a"]);
     site.write("Containers/b/b.xml", "<Container ImplLang=\"cpp\">\n  <Autoload>\n</Container>\n");
     let output = [
-        "./CDB/MACI/Containers/b/b.xml:3:1: error: </Container> where <Autoload> is open",
+        "./CDB/MACI/Containers/b/b.xml:3:1: error: found </Container>, but the open element is <Autoload>",
         "nothing was written",
     ];
     site.import(&[], 78, &output);

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use crate::support::bed::{Bed, program};
 
-/// Runs a shell command in the bed's directory with 1 GB of address space. `$W` is woodward.
+/// Runs a shell command in the test's directory with 1 GB of address space. `$W` is woodward.
 fn shell(bed: &Bed, script: &str) -> (Option<i32>, String) {
     let mut command = Command::new("sh");
     command.arg("-c").arg(format!("ulimit -v 1000000; exec 2>&1; {script}"));

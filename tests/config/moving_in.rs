@@ -1,15 +1,16 @@
-//! Files of other supervisors become trees that run: `woodward import supervisord`, `procfile`, `compose`.
+//! Tests that `woodward import supervisord`, `procfile` and `compose` produce trees that run.
 
 use std::fs;
 
 use crate::support::bed::{Bed, write_program};
 
-/// What `woodward import ARGS` printed, its notes behind the tree, and how it ended.
+/// Runs `woodward import ARGS`. Returns its exit code, and its standard output followed by its standard
+/// error.
 fn import(bed: &Bed, args: &[&str]) -> (i32, String) {
     said(bed, &[&["import"], args].concat())
 }
 
-/// The same of any verb.
+/// Runs any woodward command. Returns its exit code, and its standard output followed by its standard error.
 fn said(bed: &Bed, args: &[&str]) -> (i32, String) {
     let output = bed.command().args(args).output().expect("the program can be started");
     let text =
@@ -91,7 +92,7 @@ fn a_procfile_becomes_a_tree_that_runs() {
     bed.stop();
 }
 
-/// Says what it was asked for; a container of it is a `sleep`.
+/// A fake `docker` that logs its arguments and runs `sleep` in place of a container.
 const DOCKER: &str = r#"#!/bin/sh
 cd "$(dirname "$0")" || exit 1
 echo "$*" | sed 's/ --\(ulimit\|label\)=[^ ]*//g' >> asked

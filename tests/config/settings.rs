@@ -1,4 +1,4 @@
-//! Settings of the daemon, as a person meets them.
+//! Tests of the daemon's settings through the command line.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -10,7 +10,7 @@ use crate::support::daemon::{daemon_pid, kill_the_daemon};
 
 const TREE: &str = "id = \"t\"\n[[child]]\nid = \"a\"\ncommand = [\"sleep\", \"1000\"]\n";
 
-/// A bed whose `woodward run` reads these settings.
+/// Starts `woodward run` with these settings and waits until the tree is up.
 fn started(settings: &str) -> Bed {
     let mut bed = Bed::new();
     let file = bed.write("tree.toml", TREE);
@@ -93,7 +93,7 @@ fn a_group_is_let_in_by_name_as_root() {
     let bed = started("socket_group = \"daemon\"\n");
     let mode = fs::metadata(bed.socket()).expect("the socket is there").permissions().mode();
     assert_eq!(mode & 0o777, 0o660);
-    // A member of the group, who is neither the daemon's user nor root; and one who is not.
+    // Connect as a user who is neither root nor the daemon's user, with and without the group.
     let ask = |group: &str| {
         let mut command = std::process::Command::new("setpriv");
         command.args(["--reuid", "nobody", "--regid", group, "--clear-groups"]);

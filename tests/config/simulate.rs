@@ -1,4 +1,4 @@
-//! `woodward simulate` and `check`, `plan` as programs: what they print, and with which code they end.
+//! Tests of the output and exit codes of `woodward simulate`, `replay`, `check` and `plan`.
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -14,7 +14,7 @@ fn woodward(args: &[&str]) -> Output {
         .expect("the program can be run")
 }
 
-/// What is printed, after the exit code.
+/// Runs woodward and asserts its exit code and its complete output.
 fn check(args: &[&str], code: i32, expected: &str) {
     let output = woodward(args);
     let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);

@@ -1,5 +1,6 @@
-//! Tree files: every rule has an invalid file with its expected message beside it, every way to write something has a
-//! valid file with the plan it gives. `WOODWARD_UPDATE=1` writes what is expected anew.
+//! Tests of tree files. Every rule has an invalid sample with its expected messages next to it, and every
+//! form of syntax has a valid sample with its expected plan. `WOODWARD_UPDATE=1` regenerates the expected
+//! files.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -9,7 +10,7 @@ use std::path::{Path, PathBuf};
 use woodward::tree::container::Engine;
 use woodward::tree::{self, Diagnostic, Options, Plan, Severity};
 
-/// A host and an environment that are the same everywhere.
+/// Returns options with a fixed host name and environment, so that the results are the same on every machine.
 fn options() -> Options {
     let environment =
         [("PATH", "/usr/bin:/bin"), ("HOME", "/home/ana"), ("NOTIFY_SOCKET", "/run/x"), ("LISTEN_FDS", "1")];
@@ -29,7 +30,7 @@ fn samples(dir: &str) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).expect("the directory of samples can be listed");
     let mut files: Vec<PathBuf> =
         entries.map(|entry| entry.expect("a sample can be listed").path()).collect();
-    // Those that begin with a dot are another test's, which follows hints there, and vanish at any moment.
+    // Hidden files are temporary files of the hints test, and may disappear at any moment.
     let hidden =
         |path: &PathBuf| path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
     files.retain(|path| path.extension().is_some_and(|end| end == "toml") && !hidden(path));
@@ -38,7 +39,7 @@ fn samples(dir: &str) -> Vec<PathBuf> {
     files
 }
 
-/// Compares with what is written beside the sample, or writes it.
+/// Compares `actual` with an expected file, or rewrites that file if `WOODWARD_UPDATE` is set.
 fn compare(beside: &Path, actual: &str, wrong: &mut Vec<String>) {
     let actual = &actual.replace(env!("CARGO_MANIFEST_DIR"), "<here>");
     if std::env::var_os("WOODWARD_UPDATE").is_some() {
@@ -106,7 +107,7 @@ fn trees_of_one_node_that_contradict_each_other_are_refused() {
     );
 }
 
-/// A tree with one service and these keys in `[failover]`.
+/// Returns the plan of a tree that has one service and these keys in `[failover]`.
 fn grouped(id: &str, failover: &str) -> Plan {
     let path = Path::new("tests/grouped.toml");
     let text =
@@ -133,7 +134,7 @@ fn every_valid_file_gives_its_plan() {
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
 }
 
-/// A plan in words: the engine's tree, then each worker, with what is not a default.
+/// Formats a plan as text: the engine's tree, followed by the settings of each service.
 fn told(plan: &Plan) -> String {
     let mut text = format!("{:#?}\n", plan.tree);
     for worker in &plan.workers {
@@ -286,7 +287,8 @@ fn a_tree_file_is_read_as_people_save_it() {
     assert!(given.contains("write \"x\""), "{given}");
 }
 
-/// Changes bytes of every sample, by a seeded generator: whatever comes out, it is read or refused.
+/// Mutates every sample with a seeded random generator. Each result must be accepted or rejected without a
+/// panic.
 #[test]
 fn no_input_panics() {
     let dir = tempfile::tempdir().expect("a directory for the changed files");
