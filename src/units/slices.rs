@@ -1,12 +1,14 @@
-//! Slices: a control group for the tree and one for each supervisor, so that `systemd-cgls`, limits and accounts follow
-//! the tree. In the name of a slice `-` means "below", so ids are escaped: `acs-notify\x2dalarm.slice` is below
+//! Slices give the tree and each supervisor a cgroup, so that `systemd-cgls`, limits and accounting follow
+//! the tree.
+//!
+//! In a slice name, `-` separates levels, so ids are escaped: `acs-notify\x2dalarm.slice` is below
 //! `acs.slice`, not below `acs-notify.slice`.
 
 use super::names;
 use super::{Options, Section, Unit};
 use crate::plan::Plan;
 
-/// The slice of a supervisor.
+/// Returns the name of a supervisor's slice.
 pub fn name(path: &str, options: &Options) -> String {
     let prefix = options.prefix.trim_matches('-');
     let ids = path.split('/').map(names::escaped);
@@ -14,12 +16,12 @@ pub fn name(path: &str, options: &Options) -> String {
     format!("{}.slice", parts.join("-"))
 }
 
-/// The slice a worker belongs to: that of its supervisor.
+/// Returns the name of a worker's slice, which is its supervisor's.
 pub fn of_worker(path: &str, options: &Options) -> String {
     name(path.rsplit_once('/').map_or(path, |(supervisor, _)| supervisor), options)
 }
 
-/// A slice for the tree and for each of its supervisors.
+/// Returns a slice unit for each supervisor, including the root.
 pub fn units(plan: &Plan, options: &Options) -> Vec<Unit> {
     let unit = |path: &str, description: Option<&String>| {
         let mut unit = Unit::new(name(path, options), path);

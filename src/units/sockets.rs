@@ -1,16 +1,17 @@
-//! Socket units for `listen`: systemd opens the sockets and keeps them while the service restarts, as woodward's keeper
-//! does.
+//! Renders `listen` as socket units. systemd opens the sockets and keeps them open while the service
+//! restarts, as woodward's keeper does.
 //!
-//! A socket has a unit of its own, for a unit has one name for all its descriptors (`FileDescriptorName=`) and one mode
-//! for all its files. It belongs to the root: it is open from the start of the tree to its stop, and no restart within
-//! closes it. A lazy service is not wanted by its supervisor, its sockets are; they start it.
+//! * Each socket has its own unit, because a unit has only one `FileDescriptorName=` and one file mode.
+//! * A socket is `PartOf=` the root, so it stays open until the tree stops.
+//! * The supervisor of a lazy service wants its sockets instead of the service, which starts on the first
+//!   connection.
 
 use woodward_engine::spec;
 
 use super::{Deviates, Deviation, Options, Scope, Section, Unit, escape};
 use crate::plan::{Address, Listen, WorkerPlan};
 
-/// The name of the unit of a socket, beside that of its service.
+/// Returns the name of a socket's unit, derived from its service's name.
 pub fn name(service: &str, plan: &WorkerPlan, listen: &Listen) -> String {
     let (stem, instance) = match service.strip_suffix(".service").unwrap_or(service).split_once('@') {
         Some((stem, instance)) => (stem, format!("@{instance}")),
@@ -23,7 +24,8 @@ pub fn name(service: &str, plan: &WorkerPlan, listen: &Listen) -> String {
     }
 }
 
-/// Adds what a service with sockets needs to its unit; the units of its sockets. `root` is the unit of the root.
+/// Adds the socket dependencies to a service's unit, and returns its socket units. `root` is the name of the
+/// root's unit.
 pub fn units(
     unit: &mut Unit,
     plan: &WorkerPlan,
@@ -35,10 +37,10 @@ pub fn units(
         deviations.push(Deviates { deviation, path: plan.path.clone(), text: text.to_owned() });
     };
     if plan.listen.len() > 1 {
-        deviates(Deviation::SocketOrder, "identify the sockets by LISTEN_FDNAMES");
+        deviates(Deviation::SocketOrder, "the sockets are passed in no particular order, so the service must identify them by LISTEN_FDNAMES");
     }
     if !plan.listen.is_empty() && !plan.lazy {
-        deviates(Deviation::SocketStarts, "while the service is stopped, a connection starts it");
+        deviates(Deviation::SocketStarts, "after systemctl stop, the sockets stay open and a connection starts the service again");
     }
     let mut sockets = Vec::new();
     for listen in &plan.listen {
@@ -57,7 +59,7 @@ pub fn units(
     sockets
 }
 
-/// Sockets of a lazy service, wanted by the anchor of its supervisor in its place.
+/// Makes a supervisor's anchor want the sockets of a lazy service.
 pub fn want(anchor: &mut Unit, sockets: &[Unit]) {
     for socket in sockets {
         anchor.set(
@@ -70,7 +72,8 @@ pub fn want(anchor: &mut Unit, sockets: &[Unit]) {
     }
 }
 
-/// A lazy service that has exited normally waits for somebody again: only a crash restarts it.
+/// Returns the child with its effective restart type. After a normal exit, a lazy service waits for the next
+/// connection, so only a crash restarts it.
 pub fn restarted(plan: &WorkerPlan, child: &spec::Child) -> spec::Child {
     let mut child = child.clone();
     if plan.lazy && child.restart == spec::Restart::Permanent {
@@ -101,12 +104,12 @@ fn socket(
     let mut set = |key, value: String, tree_key, rule| unit.set(Section::Socket, key, value, tree_key, rule);
     match &listen.address {
         Address::Stream(text) => {
-            set("ListenStream", address(text), "listen.stream", "TCP.");
-            set("BindIPv6Only", "both".to_owned(), "listen.stream", "`*` is IPv4 too.");
+            set("ListenStream", address(text), "listen.stream", "The TCP address to listen on.");
+            set("BindIPv6Only", "both".to_owned(), "listen.stream", "The address `*` accepts both IPv4 and IPv6.");
         }
         Address::Datagram(text) => {
-            set("ListenDatagram", address(text), "listen.datagram", "UDP.");
-            set("BindIPv6Only", "both".to_owned(), "listen.datagram", "`*` is IPv4 too.");
+            set("ListenDatagram", address(text), "listen.datagram", "The UDP address to listen on.");
+            set("BindIPv6Only", "both".to_owned(), "listen.datagram", "The address `*` accepts both IPv4 and IPv6.");
         }
         Address::Unix(file) => {
             let file = escape::specifiers(&file.display().to_string());
@@ -158,17 +161,17 @@ fn socket(
         "The socket's name in LISTEN_FDNAMES.",
     );
     set("Service", service.name.clone(), "listen", "The service that receives the socket.");
-    let rule = "If the service fails on every connection, its restart rules apply instead of a socket limit.";
+    let rule = "Disables systemd's limit on socket activations; the service's restart limit applies instead.";
     set("TriggerLimitBurst", "0".to_owned(), "listen.lazy", rule);
     unit
 }
 
-/// In one spelling: `[::]` is every address there is.
+/// Normalizes an address. `*` becomes `[::]`.
 fn address(text: &str) -> String {
     Address::parse(text).map_or_else(|_| text.to_owned(), |address| address.to_string())
 }
 
-/// A name of a socket as a part of the name of a unit.
+/// Escapes a socket's name for use in a unit name.
 fn written(name: &str) -> String {
     let mut out = String::new();
     for byte in name.bytes() {

@@ -1,14 +1,15 @@
-//! One unit whose main process is `woodward run`: of a whole tree, or of a subtree (`--at PATH`).
+//! Supervised mode: one unit that runs `woodward run` for a whole tree, or for a subtree (`--at PATH`).
 //!
-//! | the run ends with | because | the unit of a tree | the unit of a subtree |
+//! | exit | cause | unit of a tree | unit of a subtree |
 //! |---|---|---|---|
-//! | 0 | it was stopped, or ended as planned (`auto_shutdown`, `essential`) | stays down | as its restart type says of a normal exit |
-//! | 1 | it gave up | has failed and stays down; `exhausted = "reboot"`: reboots | as its restart type says of the end of a supervisor |
-//! | 64, 77, 78 | wrong use, not permitted, a wrong tree file | has failed and stays down | the same |
-//! | 75, 101, a signal, no sign of life | the keeper failed; services live on | is started again and goes on with them | the same, and its parent counts it |
-//! | another | its essential child ended with that | has failed and stays down | never: such a subtree is not made alone |
+//! | 0 | stopped, or finished (`auto_shutdown`, `essential`) | stays down | a normal exit under its restart type |
+//! | 1 | gave up | fails; reboots with `exhausted = "reboot"` | a supervisor's exit under its restart type |
+//! | 64, 77, 78 | usage, permission or tree file error | fails and stays down | fails and stays down |
+//! | 75, 101, signal, watchdog | the keeper failed; services keep running | restarts and takes them over | the same; its parent counts the restart |
+//! | other | the essential child's status | fails and stays down | cannot occur: the whole tree is supervised |
 //!
-//! What a tree asks for is done by woodward for each service. The unit only restricts what no service below needs.
+//! woodward itself applies each service's settings. The unit only adds restrictions that all its services
+//! already have.
 
 use std::path::Path;
 use std::time::Duration;
@@ -21,18 +22,19 @@ use super::{Error, Mode, Options, Rendering, Scope, Section, Unit, escape, harde
 use crate::plan::resources::LEAVES;
 use crate::plan::{Plan, outline};
 
-/// A keeper is silent for so long, and is replaced; and so long after its last deadline it is ended.
+/// The keeper's watchdog interval, and also the margin added to the tree's longest stop.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// As many statuses of services that end while no keeper watches are kept.
+/// The size of the file descriptor store, which limits how many exit statuses are preserved while no keeper
+/// runs.
 const STORE: &str = "4096";
 
-/// The units of a tree: one.
+/// Renders a whole tree as one supervised unit.
 pub fn render(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
     Ok(whole(plan, options, "requested with --mode supervised"))
 }
 
-/// The one unit of a tree, with the reason for it.
+/// Renders a whole tree as one supervised unit, recording `reason` as the cause.
 pub(super) fn whole(plan: &Plan, options: &Options, reason: &str) -> Rendering {
     let path = plan.tree.id.to_string();
     let mut unit = Unit::new(format!("{}.service", names::stem(&options.prefix, &path)), path.clone());
@@ -45,14 +47,14 @@ pub(super) fn whole(plan: &Plan, options: &Options, reason: &str) -> Rendering {
     unit.set(Section::Unit, "StartLimitIntervalSec", "0", "", rule);
     let rule = "a killed or hung keeper is restarted; a tree that has exited stays down";
     unit.set(Section::Service, "Restart", "on-abnormal", "exhausted", rule);
-    let rule = "this status means that the keeper failed, not the tree, so the keeper is restarted";
+    let rule = "these statuses mean that the keeper process failed, not the tree, so it is restarted";
     unit.set(Section::Service, "RestartForceExitStatus", "75 101", "", rule);
     unit.set(
         Section::Service,
         "RestartSec",
         "0",
         "",
-        "the services are unsupervised until the keeper is back",
+        "restart at once, because the services are unsupervised until the keeper is back",
     );
     let slice = format!("{}.slice", names::stem(&options.prefix, &path));
     unit.set(Section::Service, "Slice", slice, "", "each tree has its own slice");
@@ -62,7 +64,7 @@ pub(super) fn whole(plan: &Plan, options: &Options, reason: &str) -> Rendering {
         reboots(&mut unit, options, &mut deviations);
     }
     let target = if options.scope == Scope::User { "default.target" } else { "multi-user.target" };
-    unit.set(Section::Install, "WantedBy", target, "", "starts at boot");
+    unit.set(Section::Install, "WantedBy", target, "", "if the unit is enabled, the tree starts at boot");
     unit.set(
         Section::Woodward,
         "Mode",
@@ -81,7 +83,7 @@ pub(super) fn whole(plan: &Plan, options: &Options, reason: &str) -> Rendering {
     Rendering { units: vec![unit], deviations, choices }
 }
 
-/// What people are told.
+/// Adds `Description=` and `SourcePath=`.
 fn about(unit: &mut Unit, plan: &Plan, options: &Options) {
     let description =
         plan.supervisors.iter().find(|s| s.path == unit.path).and_then(|s| s.description.clone());
@@ -94,10 +96,11 @@ fn about(unit: &mut Unit, plan: &Plan, options: &Options) {
         "shown by systemctl status and in the journal",
     );
     let source = escape::specifiers(&options.source.display().to_string());
-    unit.set(Section::Unit, "SourcePath", source, "", "systemctl status names the tree");
+    unit.set(Section::Unit, "SourcePath", source, "", "the tree file that the unit was generated from");
 }
 
-/// `exhausted = "reboot"`. Not by `FailureAction=`, which on some releases is taken before a keeper is started again.
+/// Implements `exhausted = "reboot"`. `FailureAction=` is not used, because some releases trigger it before
+/// restarting a failed keeper.
 fn reboots(unit: &mut Unit, options: &Options, deviations: &mut Vec<Deviates>) {
     if options.scope == Scope::User {
         let text = "`exhausted = \"reboot\"`: the tree stops, and the host keeps running".to_owned();
@@ -110,8 +113,8 @@ fn reboots(unit: &mut Unit, options: &Options, deviations: &mut Vec<Deviates>) {
     unit.set(Section::Service, "ExecStopPost", line, "exhausted", rule);
 }
 
-/// The unit of a subtree is restarted by its restart type, as a worker's: its ends are read so that they mean what the
-/// end of the supervisor means.
+/// Maps the exit statuses of `woodward run` to a supervisor's exit reasons, for a subtree's unit that is
+/// restarted like a worker.
 pub(super) fn ends(unit: &mut Unit, restart: Restart) {
     let (prevent, rule) = match restart {
         Restart::Permanent | Restart::Temporary => {
@@ -119,20 +122,20 @@ pub(super) fn ends(unit: &mut Unit, restart: Restart) {
         }
         Restart::Transient => (
             "1 64 77 78",
-            "a supervisor that gives up exits with `shutdown`, which is a normal exit; a restart would not fix the other statuses",
+            "a transient supervisor is not restarted after it gives up (1), and a restart would not fix the other errors",
         ),
     };
     unit.set(Section::Service, "RestartPreventExitStatus", prevent, "restart", rule);
 }
 
-/// The lines about the process. `plan`: what it hosts, already cut at `at`. `comes_back`: a keeper that dies is started
-/// again, and its services wait for the next one.
+/// Adds the lines that run `woodward run`. `plan` is the hosted tree, already cut at `at`. `comes_back` is
+/// true if a dead keeper is restarted, so that its services may keep running.
 pub(super) fn process(unit: &mut Unit, plan: &Plan, at: Option<&str>, comes_back: bool, options: &Options) {
     let set = |unit: &mut Unit, key, value: &str, tree_key, rule| {
         unit.set(Section::Service, key, value, tree_key, rule);
     };
     set(unit, "Type", "notify", "", "woodward notifies systemd when the tree is up");
-    set(unit, "NotifyAccess", "exec", "", "services have their own notification socket");
+    set(unit, "NotifyAccess", "exec", "", "only woodward may notify systemd; the services notify woodward instead");
     let run = line("run", at, true, options);
     set(unit, "ExecStart", &run, "id", "the main process is the keeper of the tree");
     for (name, value) in &options.environment {
@@ -155,8 +158,8 @@ pub(super) fn process(unit: &mut Unit, plan: &Plan, at: Option<&str>, comes_back
         set(unit, "DelegateSubgroup", LEAVES[1], "", rule);
     }
     set(unit, "OOMPolicy", "continue", "", "an OOM kill affects one service, which woodward restarts");
-    set(unit, "TasksMax", "infinity", "tasks_max", "each service has its own limit");
-    set(unit, "LogRateLimitIntervalSec", NO_RATE_LIMIT, "log_rate_limit", "each service has its own limit");
+    set(unit, "TasksMax", "infinity", "tasks_max", "no limit for the whole unit, because woodward limits each service separately");
+    set(unit, "LogRateLimitIntervalSec", NO_RATE_LIMIT, "log_rate_limit", "no limit for the whole unit, because woodward limits each service separately");
     set(
         unit,
         "FileDescriptorStoreMax",
@@ -166,7 +169,7 @@ pub(super) fn process(unit: &mut Unit, plan: &Plan, at: Option<&str>, comes_back
     );
     if options.release < Release(254) {
         let value = format!("FDSTORE={STORE}");
-        set(unit, "Environment", &value, "", "only systemd 254 and later report this size themselves");
+        set(unit, "Environment", &value, "", "tells woodward the value of FileDescriptorStoreMax=, which systemd passes on only since 254");
     }
     let patience = TIMEOUT.as_secs().to_string();
     set(unit, "WatchdogSec", &patience, "", "the keeper sends heartbeats as long as the daemon responds");
@@ -184,14 +187,14 @@ pub(super) fn process(unit: &mut Unit, plan: &Plan, at: Option<&str>, comes_back
     hardening::lines(unit, plan, options);
 }
 
-/// `woodward VERB TREE`, with what says which tree it is.
+/// Formats the command line `woodward COMMAND TREE`, with the flags that identify the tree.
 fn line(verb: &str, at: Option<&str>, vars: bool, options: &Options) -> String {
     let text = |path: &Path| path.display().to_string();
     let mut words = vec![text(&options.program), verb.to_owned(), text(&options.source)];
     if let Some(at) = at {
         words.extend(["--at".to_owned(), at.to_owned()]);
     }
-    // The name of the whole tree may be made of variables; that of a subtree is said.
+    // A whole tree's id may depend on variables, whereas a subtree is identified by `--at`.
     if vars || at.is_none() {
         for (name, value) in &options.vars {
             words.extend(["--var".to_owned(), format!("{name}={value}")]);

@@ -1,27 +1,28 @@
-//! Templates: one text for many instances of a tree, or of a worker.
+//! Template units: one unit text for many instances of a tree or of a worker.
 //!
-//! **Instance numbers.** A tree with a variable `instance` is rendered for each of its values, each unit under the name
-//! of its instance (`acs-naming@3.service`, and so do all that name it). Then the texts are laid side by side: where
-//! they differ by exactly the value there is `%i` (ports 3001, 3101, 3201: `3%i01`). Nothing is believed: put in, each
-//! value has to give its own text back, to the letter. A value for which it does not keeps a unit of its own with its
-//! own text, which goes before the template (`acs-container@0.service`, whose ports begin at 4000), and is reported.
+//! **Tree instances.** The tree is rendered once for each value of a variable, and each unit gets its
+//! instance name (`acs-naming@3.service`). The texts are then compared: wherever they differ by exactly the
+//! value, the template has `%i` (ports 3001, 3101 and 3201 give `3%i01`). Every value must reproduce its own
+//! text exactly. One that does not is reported and keeps its own unit, which overrides the template
+//! (`acs-container@0.service`, whose ports begin at 4000).
 //!
-//! **Arguments.** The worker of a `simple_one_for_one` supervisor is a template whose `${arg.x}` is the instance:
-//! `systemctl start pool-w@$(systemd-escape VALUE)`. It is `%I`, the name without its escapes. systemd has one name and
-//! no more, so a worker with several arguments deviates.
+//! **Worker arguments.** The worker of a `simple_one_for_one` supervisor is a template in which `${arg.x}`
+//! becomes `%I`, the unescaped instance name: `systemctl start pool-w@$(systemd-escape VALUE)`. An instance
+//! has only one name, so several arguments are a deviation.
 //!
-//! Slices are shared by all instances: systemd has no templates of them.
+//! All instances share their slices, because systemd has no slice templates.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Deviates, Deviation, Line, Rendering, Unit};
 use crate::plan::{WorkerPlan, instantiate};
 
-/// Stands for the argument of a template while its unit is written; no text for people has it.
+/// The placeholder for a template's argument while its unit is written. It is a private-use character, which
+/// normal text does not contain.
 const ARGUMENT: char = '\u{f8ff}';
-/// Where anchors keep their counts and marks, below the directory of run time.
+/// The parent of the anchors' state directories, relative to the runtime directory.
 const STATES: &str = "woodward-units/";
-/// Keys whose commands are the user's own words, in which no name of a unit is looked for.
+/// The tree keys whose values are the user's own text, in which unit names are not rewritten.
 const OWN_WORDS: &[&str] = &[
     "command",
     "before_start",
@@ -34,7 +35,7 @@ const OWN_WORDS: &[&str] = &[
     "health.exec",
     "description",
 ];
-/// Keys of systemd in which `%i` is replaced.
+/// The systemd keys in which `%i` is expanded.
 const SPECIFIERS: &[&str] = &[
     "After",
     "Before",
@@ -80,29 +81,30 @@ const SPECIFIERS: &[&str] = &[
     "WorkingDirectory",
 ];
 
-/// What became of the renderings of a tree for all values of a variable.
+/// The result of merging a tree's renderings for all values of a variable.
 #[derive(Clone, Debug, Default)]
 pub struct Instances {
-    /// Templates, units of values that fit none, slices.
+    /// The templates, the units of values that do not fit a template, and the slices.
     pub rendering: Rendering,
-    /// What did not fit, in the order of the units.
+    /// The units that do not fit their template, in unit order.
     pub misfits: Vec<Misfit>,
 }
 
-/// A unit of one value that its template does not give.
+/// A unit that its template cannot reproduce for one value.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Misfit {
-    /// The unit that was written for it.
+    /// The name of the unit that was written instead.
     pub unit: String,
-    /// Path of the child.
+    /// The path of the child.
     pub path: String,
-    /// systemd's word of the first line that differs; empty: it is no single line.
+    /// The systemd key of the first line that differs, or empty if the difference is not in a single line.
     pub key: &'static str,
-    /// Its value there, or what else it is.
+    /// That line's value, or a description of the difference.
     pub value: String,
 }
 
-/// Values of `--template NAME=VALUES`: `0..9` (both of them too) or `a,b,c`.
+/// Parses the values of `--template NAME=VALUES`: an inclusive range such as `0..9`, or a list such as
+/// `a,b,c`.
 pub fn values(text: &str) -> Result<Vec<String>, String> {
     let values: Vec<String> = match text.split_once("..") {
         Some((first, last)) => match (first.parse::<u32>(), last.trim_start_matches('=').parse::<u32>()) {
@@ -125,7 +127,7 @@ pub fn values(text: &str) -> Result<Vec<String>, String> {
     Ok(values)
 }
 
-/// Makes templates out of the renderings of a tree, one for each value.
+/// Merges the renderings of a tree, one for each value, into templates.
 pub fn instances(renderings: &[(String, Rendering)]) -> Instances {
     let mut all = Instances::default();
     let Some((_, first)) = renderings.first() else { return all };
@@ -156,7 +158,7 @@ pub fn instances(renderings: &[(String, Rendering)]) -> Instances {
     all
 }
 
-/// A template for one unit and concrete ones for values it does not give.
+/// Adds the template for one unit, and a separate unit for each value that it cannot reproduce.
 fn one(name: &str, of_values: &[(&str, &Unit)], all: &mut Instances) {
     if let Some((_, unit)) = of_values.first().filter(|_| name.contains('@')) {
         let value = "it is omitted, because it is already a template for its own arguments".to_owned();
@@ -206,7 +208,7 @@ fn one(name: &str, of_values: &[(&str, &Unit)], all: &mut Instances) {
     }
 }
 
-/// A slice with the lines that it has for all values.
+/// Returns a slice with only the lines that are the same for all values.
 fn shared(name: &str, example: &Unit, renderings: &[(String, Rendering)]) -> Unit {
     let mut unit = example.clone();
     unit.lines.retain(|line| {
@@ -218,8 +220,8 @@ fn shared(name: &str, example: &Unit, renderings: &[(String, Rendering)]) -> Uni
     unit
 }
 
-/// The units of one value, by their plain names: names of units everywhere are those of the instance, and so are the
-/// directories of anchors.
+/// Returns the units of one value, keyed by their plain names. All unit names and state directories in them
+/// get the instance suffix.
 fn instanced(value: &str, rendering: &Rendering) -> BTreeMap<String, Unit> {
     let names: BTreeMap<String, String> = rendering
         .units
@@ -243,7 +245,7 @@ fn instanced(value: &str, rendering: &Rendering) -> BTreeMap<String, Unit> {
     rendering.units.iter().map(convert).collect()
 }
 
-/// `a.service` of an instance: `a@VALUE.service`; a template has it in front of its own: `a@VALUE.service` too.
+/// Turns `a.service` into `a@VALUE.service`. Slices and names that already contain `@` are unchanged.
 fn at_instance(name: &str, value: &str) -> String {
     match name.rsplit_once('.') {
         Some((stem, _)) if stem.contains('@') || name.ends_with(".slice") => name.to_owned(),
@@ -252,7 +254,7 @@ fn at_instance(name: &str, value: &str) -> String {
     }
 }
 
-/// Names of units, and of directories of anchors, with the instance in them.
+/// Adds the instance to the unit names and state directories in a value.
 fn renamed(text: &str, value: &str, names: Option<&BTreeMap<String, String>>) -> String {
     let part = |c: char| c.is_ascii_alphanumeric() || ":_.\\@+-".contains(c);
     let mut out = String::new();
@@ -272,7 +274,8 @@ fn renamed(text: &str, value: &str, names: Option<&BTreeMap<String, String>>) ->
     out
 }
 
-/// The text with `%i` in it that gives most of these texts back.
+/// Returns the template text that reproduces the most of these `(value, text)` pairs. It may use `%i` only if
+/// `specifiers` is true.
 fn common(texts: &[(&str, &str)], specifiers: bool) -> String {
     let Some((_, first)) = texts.first() else { return String::new() };
     let fitting =
@@ -289,7 +292,7 @@ fn common(texts: &[(&str, &str)], specifiers: bool) -> String {
         if consider((*text).to_owned()) {
             break;
         }
-        // Two neighbours tell as much as any two; one pair more for a value that stands alone.
+        // Comparing neighbours is enough. Try two of them, in case one is an outlier.
         for (other, second) in texts[n + 1..].iter().take(2).filter(|_| specifiers) {
             if let Some(candidate) = aligned((value, text), (other, second))
                 && consider(candidate)
@@ -301,11 +304,12 @@ fn common(texts: &[(&str, &str)], specifiers: bool) -> String {
     best.0
 }
 
-/// The text that gives both: equal characters stay, and where they differ there is the value.
+/// Returns a template text that gives `x` for the value `a` and `y` for the value `b`, if there is one.
 fn aligned((a, x): (&str, &str), (b, y): (&str, &str)) -> Option<String> {
     let (mut i, mut j) = (0, 0);
     let mut out = String::new();
-    // Where the value could have stood though the characters are equal: the last such place is tried again.
+    // Positions where the characters are equal but the value would also match. On a mismatch, backtrack to
+    // the last one.
     let mut choices: Vec<(usize, usize, usize)> = Vec::new();
     let mut steps = 0_usize;
     loop {
@@ -337,7 +341,7 @@ fn aligned((a, x): (&str, &str), (b, y): (&str, &str)) -> Option<String> {
     }
 }
 
-/// A text as systemd reads it for an instance, as far as `%i` goes.
+/// Expands `%i` in a text as systemd would for this instance.
 fn with(text: &str, value: &str) -> String {
     let mut out = String::new();
     let mut rest = text;
@@ -356,10 +360,11 @@ fn with(text: &str, value: &str) -> String {
     out + rest
 }
 
-/// A template of `simple_one_for_one` as it is written: its argument is the name of the instance.
+/// Returns the plan of a `simple_one_for_one` worker with a placeholder for each argument. [`fill`] replaces
+/// it later.
 pub fn argument(plan: &WorkerPlan, deviations: &mut Vec<Deviates>) -> WorkerPlan {
     let mut args: Vec<(String, String)> = Vec::new();
-    // What is missing is said one at a time.
+    // `instantiate` reports only one missing argument at a time.
     loop {
         match instantiate(plan, &args) {
             Ok(instance) => {
@@ -384,7 +389,7 @@ pub fn argument(plan: &WorkerPlan, deviations: &mut Vec<Deviates>) -> WorkerPlan
     }
 }
 
-/// Puts the name of the instance where its argument stands.
+/// Replaces the argument placeholder with `%I`, the instance name.
 pub fn fill(unit: &mut Unit) {
     for line in &mut unit.lines {
         if line.value.contains(ARGUMENT) {

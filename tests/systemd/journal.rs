@@ -1,4 +1,4 @@
-//! What a real journald keeps of woodward and its children.
+//! Tests of the records that a real journald stores for woodward and its services.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,13 +18,14 @@ fn up(script: &str) -> Systemd {
     bed
 }
 
-/// The records that match, oldest first.
+/// Returns the matching journal records, oldest first.
 fn records(bed: &Systemd, matches: &str) -> Vec<Value> {
     let lines = bed.sh(&format!("journalctl --sync; journalctl --no-pager -a -o json {matches}"));
     lines.lines().map(|line| serde_json::from_str(line).expect("a record is JSON")).collect()
 }
 
-/// The number of the last line of a child that counts in this file; it is empty for a moment each time.
+/// Returns the number of the service's last line, from its counter file. The file is briefly empty at each
+/// update.
 fn count(bed: &Systemd) -> u64 {
     let number = bed.sh("until n=$(cat /run/count) && [ -n \"$n\" ]; do sleep 0.01; done; echo $n");
     number.parse().expect("a number")
@@ -48,7 +49,7 @@ fn lines_and_facts_are_found_by_path_and_explained() {
         assert_eq!(seen(0, name), value);
     }
     assert_eq!((seen(1, "MESSAGE"), seen(1, "PRIORITY"), seen(1, "WOODWARD_SEQ")), ("bad", "3", "2"));
-    // A line that is longer than journald would like comes whole, in pieces of one number or of following ones.
+    // A line over journald's limit arrives complete, split into several records.
     let long = |record: &Value| field(record, "MESSAGE").trim_end_matches(" [woodward: goes on]").len();
     let last = lines.len() - 1;
     assert_eq!(lines[2..last].iter().map(long).sum::<usize>(), 100_000);

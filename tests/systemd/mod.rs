@@ -1,4 +1,4 @@
-//! woodward as a unit of a real systemd, in throw-away namespaces.
+//! Tests of woodward under a real systemd, which runs in throwaway namespaces.
 
 mod journal;
 mod packages;
@@ -23,14 +23,16 @@ use serde_json::Value;
 use crate::support::bed::{program, repository};
 use crate::support::wait;
 
-/// A systemd with these units, our program in `/usr/bin`, and a tree in `/etc/woodward/trees`. Dropping it ends all.
+/// A test systemd with woodward in `/usr/bin` and a tree in `/etc/woodward/trees`. Dropping it shuts
+/// everything down.
 pub struct Systemd {
     name: String,
     _dir: tempfile::TempDir,
 }
 
 impl Systemd {
-    /// With the units of this repository; `change` may change a file: name, text.
+    /// Boots with this repository's units. `change` receives each unit's name and text, and may modify the
+    /// text.
     pub fn up(tree: &str, change: impl Fn(&str, String) -> String) -> Systemd {
         Systemd::with(tree, |_, units| {
             for file in ["woodward.service", "woodward@.service", "woodward-web.service"] {
@@ -40,7 +42,7 @@ impl Systemd {
         })
     }
 
-    /// With the units that `write` writes: it is told the file of the tree and the directory for units.
+    /// Boots with the units that `write` creates. It receives the tree file and the unit directory.
     pub fn with(tree: &str, write: impl FnOnce(&Path, &Path)) -> Systemd {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let name = format!("woodward-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
@@ -69,19 +71,19 @@ impl Systemd {
         command.output().expect("the bed can be started")
     }
 
-    /// A shell script inside; what it prints. It must succeed.
+    /// Runs a shell script inside, asserts that it succeeds, and returns its output.
     pub fn sh(&self, script: &str) -> String {
         let out = self.bed("exec", ["--", "sh", "-c", script].map(OsStr::new));
         assert!(out.status.success(), "{script}: {}\n{}", text(&out), self.journal_of("*.service"));
         String::from_utf8_lossy(&out.stdout).trim().to_owned()
     }
 
-    /// Whether a shell script inside succeeds.
+    /// Returns whether a shell script succeeds inside.
     pub fn holds(&self, script: &str) -> bool {
         self.bed("exec", ["--", "sh", "-c", script].map(OsStr::new)).status.success()
     }
 
-    /// Waits until a shell script inside succeeds.
+    /// Waits until a shell script succeeds inside.
     pub fn wait(&self, script: &str) {
         let deadline = wait::Deadline::long();
         while !self.holds(script) {
@@ -89,31 +91,31 @@ impl Systemd {
         }
     }
 
-    /// Waits until a service has another process than this one, and everything is up. That its process is gone does not say
-    /// that woodward has noticed.
+    /// Waits until a service has a PID other than `pid` and the tree is up. The old process being gone does
+    /// not mean that woodward has noticed.
     pub fn wait_for_successor(&self, path: &str, pid: i64) {
         let now =
             format!("woodward status {path} --json | grep -o '\"pid\": *[0-9]*' | grep -o '[0-9][0-9]*'");
         self.wait(&format!("now=$({now}) && [ $now != {pid} ] && woodward is-up"));
     }
 
-    /// All messages of woodward's unit.
+    /// Returns the journal of woodward's unit.
     pub fn journal(&self) -> String {
         self.journal_of("woodward")
     }
 
-    /// All messages of the units of this pattern, those too that journald has not read yet.
+    /// Returns the journal of the units that match a pattern, after waiting for journald to catch up.
     pub fn journal_of(&self, units: &str) -> String {
         self.bed("journal", ["--sync"].map(OsStr::new));
         text(&self.bed("journal", ["-u", units, "-o", "cat", "--no-pager"].map(OsStr::new)))
     }
 
-    /// A property of woodward's unit.
+    /// Returns a property of woodward's unit.
     pub fn property(&self, name: &str) -> String {
         self.sh(&format!("systemctl show woodward -P {name}"))
     }
 
-    /// The number of a service's process inside, as its tree knows it.
+    /// Returns a service's PID inside the namespace, as reported by `woodward status`.
     pub fn pid(&self, path: &str) -> i64 {
         let rows: Vec<Value> = serde_json::from_str(&self.sh("woodward status --json")).expect("an array");
         let row = rows.iter().find(|row| row["path"] == path).expect("a row");
@@ -140,7 +142,7 @@ fn as_it_is(_: &str, text: String) -> String {
     text
 }
 
-/// Started, everything up, both processes in the store.
+/// Starts woodward with two services, and waits until both are in systemd's file descriptor store.
 fn started(change: impl Fn(&str, String) -> String) -> Systemd {
     let bed = Systemd::up(&two(), change);
     bed.sh("systemctl start woodward");
@@ -149,7 +151,7 @@ fn started(change: impl Fn(&str, String) -> String) -> Systemd {
     bed
 }
 
-/// Waits until another main process than this is ready.
+/// Waits until woodward's unit is ready with a main process other than `main`.
 fn wait_for_another(bed: &Systemd, main: &str) {
     bed.wait(&format!(
         "systemctl -q is-active woodward && [ $(systemctl show -P MainPID woodward) != {main} ] && woodward is-up"
@@ -160,7 +162,7 @@ fn wait_for_another(bed: &Systemd, main: &str) {
 fn a_killed_keeper_is_started_again_and_what_ended_meanwhile_is_known() {
     let bed = started(as_it_is);
     let (main, a, b) = (bed.property("MainPID"), bed.pid("t/a"), bed.pid("t/b"));
-    // The keeper is stopped first, so that the end falls into the time when nobody watches.
+    // Freeze the keeper first, so that the service exits while nothing is watching it.
     let ended = format!("until grep -q '^State:.Z' /proc/{a}/status; do sleep 0.02; done");
     bed.sh(&format!("kill -STOP {main}; kill -TERM {a}; {ended}; kill -KILL {main}"));
     wait_for_another(&bed, &main);
@@ -203,7 +205,7 @@ fn systemctl_reload_applies_what_has_changed_and_nothing_else() {
     bed.wait_for_successor("t/a", a);
     assert_eq!((bed.property("MainPID"), bed.pid("t/b")), (main, b));
     bed.wait("[ $(systemctl show woodward -P ActiveState) = active ]");
-    // A broken file changes nothing.
+    // A broken tree file changes nothing.
     bed.sh("echo nonsense >> /etc/woodward/trees/t.toml; systemctl reload woodward");
     bed.wait("journalctl -u woodward | grep -q 'nothing was changed'");
     assert_eq!(bed.pid("t/b"), b);
@@ -212,26 +214,26 @@ fn systemctl_reload_applies_what_has_changed_and_nothing_else() {
 
 #[test]
 fn a_keeper_that_hangs_is_replaced_by_the_watchdog_and_services_live_on() {
-    // One that only waits for a processor must not seem to hang.
+    // The interval must be long enough that a keeper waiting for CPU does not seem hung.
     let bed = started(|_, unit| unit.replace("WatchdogSec=30", "WatchdogSec=10"));
     let (main, a, b) = (bed.property("MainPID"), bed.pid("t/a"), bed.pid("t/b"));
     bed.sh(&format!("kill -STOP {main}"));
     wait_for_another(&bed, &main);
     assert_eq!((bed.pid("t/a"), bed.pid("t/b")), (a, b));
     assert!(bed.journal().contains("atchdog"), "{}", bed.journal());
-    // One that is well says so, and is left alone: systemd hears of the same process again.
+    // A healthy keeper keeps its PID, and its watchdog timestamp advances.
     let now =
         "$(systemctl show -P MainPID woodward) $(systemctl show -P WatchdogTimestampMonotonic woodward)";
     bed.wait(&format!("set -- {now}; sleep 6; set -- $1 $2 {now}; [ $1 = $3 ] && [ $2 != $4 ]"));
 }
 
-/// journald finds the unit of a record by the process that sent it.
+/// journald attributes a record to a unit by looking up the process that sent it.
 #[test]
 fn last_words_are_found_under_the_unit_however_late_journald_reads_them() {
     let wait = "[Service]\nEnvironment=WOODWARD_FLUSH_WITHIN=60s\n";
     let bed = started(|_, unit| unit.replace("[Service]\n", wait));
-    // It has just begun, and so knows nobody, when it stops to read. A daemon that did not wait for it would end in the
-    // half second.
+    // Restart journald to clear its process cache, then freeze it. A daemon that did not wait for journald
+    // would exit within the half second.
     bed.sh("systemctl restart systemd-journald; journald=$(systemctl show -P MainPID systemd-journald); \
          kill -STOP $journald; systemctl stop --no-block woodward; \
          while pgrep -fx 'sleep 1000'; do sleep 0.05; done; sleep 0.5; kill -CONT $journald");
@@ -265,7 +267,8 @@ fn the_units_are_in_order() {
     assert!(out.status.success(), "{}", text(&out));
 }
 
-/// A unit that is there already, and a tree with it behind a child of our own.
+/// Boots with an existing unit that has these extra keys, and a tree that supervises it after an ordinary
+/// service.
 fn with_a_unit(keys: &str) -> Systemd {
     let tree = "id = \"t\"\nsemantics = \"otp\"\nintensity = 3\nperiod = \"1h\"\nstrategy = \"rest_for_one\"\n\
          [[child]]\nid = \"a\"\ncommand = [\"sleep\", \"1000\"]\n\
@@ -287,24 +290,24 @@ fn an_existing_unit_is_a_child_like_any_other() {
     };
     assert_eq!(row()["kind"], "unit");
     let started = |unit: &str| bed.sh(&format!("systemctl show {unit} -P InvocationID"));
-    // After this another process stands for it, and it was started anew.
+    // Checks that `script` gives the unit a new wrapper process and a new invocation.
     let restarted_by = |script: &str| {
         let (before, pid) = (started("own"), bed.pid("t/u"));
         bed.sh(script);
         bed.wait_for_successor("t/u", pid);
         assert_ne!(started("own"), before, "{script}");
     };
-    // Its main process is killed: it has ended, and is started again.
+    // Killing the unit's main process causes a restart.
     restarted_by("systemctl kill --kill-whom=main --signal=KILL own");
     assert_eq!((&row()["restarts"], &row()["exit"]), (&1.into(), &"SIGKILL".into()), "{}", row());
-    // It goes along with its elder.
+    // The unit restarts with its earlier sibling.
     restarted_by(&format!("kill -9 {}", bed.pid("t/a")));
-    // The daemon dies: it goes on.
+    // The unit keeps running when the daemon dies.
     let third = started("own");
     bed.sh("kill -9 $(pgrep -xP $(systemctl show woodward -P MainPID) woodward)");
     bed.wait("woodward is-up");
     assert_eq!(started("own"), third);
-    // What stands for it is killed: nothing of it is left behind, and it is started again.
+    // Killing the wrapper stops the unit, which is then started again.
     restarted_by(&format!("kill -9 {}", bed.pid("t/u")));
     bed.sh("woodward stop t/u");
     assert!(!bed.holds("systemctl is-active own"));
@@ -312,7 +315,7 @@ fn an_existing_unit_is_a_child_like_any_other() {
     assert!(!bed.holds("systemctl is-active own"));
 }
 
-/// systemd forgets such a unit as soon as it is down, and with it how that came.
+/// systemd unloads such a unit as soon as it is down, and forgets why it stopped.
 #[test]
 fn an_existing_unit_that_a_person_stops_stays_down() {
     let bed = with_a_unit("");
@@ -321,7 +324,7 @@ fn an_existing_unit_that_a_person_stops_stays_down() {
     bed.sh("systemctl stop own");
     bed.wait("woodward status --json | grep -q 'own.service was stopped manually'");
     assert!(!bed.holds("systemctl is-active own"));
-    // It is back: taken over as it is.
+    // When it is started manually again, woodward adopts it without a restart.
     bed.sh("systemctl start own");
     let started = bed.sh("systemctl show own -P InvocationID");
     bed.wait("woodward is-up && ! woodward status --json | grep -q 'stopped manually'");

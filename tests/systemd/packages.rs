@@ -1,4 +1,4 @@
-//! Packages of woodward on a real systemd: installed, upgraded while services run, removed.
+//! Tests of woodward's packages on a real systemd: installation, upgrade while services run, and removal.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -6,7 +6,7 @@ use std::process::{Command, Output};
 use crate::sites::examples::{Array, logged_in};
 use crate::support::bed::{program, repository};
 
-/// A systemd with a directory of packages. Dropping it ends all.
+/// A test systemd with a directory of packages. Dropping it shuts everything down.
 struct Host(String);
 
 impl Host {
@@ -14,7 +14,7 @@ impl Host {
         Host::seeing("packages", packages, &[])
     }
 
-    /// One that sees these directories, too.
+    /// Boots a host that also has these directories mounted.
     fn seeing(name: &str, packages: &Path, directories: &[&Path]) -> Host {
         let host = Host(format!("{name}-{}", std::process::id()));
         let mut args = vec!["up".to_owned(), "-n".to_owned(), host.0.clone()];
@@ -32,7 +32,7 @@ impl Host {
         command.args(args).env("SYSTEMD_BED_QUIET", "1").output().expect("the bed's program can be started")
     }
 
-    /// What a script prints; it must succeed.
+    /// Runs a script, asserts that it succeeds, and returns its output.
     fn sh(&self, script: &str) -> String {
         let out = self.bed(&["exec", "-n", &self.0, "--", "sh", "-ec", script]);
         assert!(out.status.success(), "{script}: {}", text(&out));
@@ -56,7 +56,7 @@ fn package(kind: &str, version: &str, directory: &Path) -> PathBuf {
     made(build.env("VERSION", version))
 }
 
-/// The package that a command prints the path of.
+/// Runs a command that builds a package, and returns the path that it prints.
 fn made(command: &mut Command) -> PathBuf {
     let out = command.env("COMPRESS", "gzip").output().expect("it can be started");
     assert!(out.status.success(), "{}", text(&out));
@@ -73,7 +73,7 @@ fn a_package_is_installed_upgraded_under_running_services_and_removed() {
     }
     package("rpm", "0.1.0", directory.path());
     let host = Host::up(directory.path());
-    // The machine that runs the tests may forbid packages to start services.
+    // The test machine's policy may forbid packages to start services.
     host.sh("rm -f /usr/sbin/policy-rc.d; dpkg -i /packages/woodward_0.1.0_*.deb 2>&1");
     host.sh("systemctl start woodward; test \"$(systemctl is-failed woodward)\" != failed");
     let page = host.sh(
@@ -92,14 +92,14 @@ fn a_package_is_installed_upgraded_under_running_services_and_removed() {
     assert_ne!(host.sh("pgrep -f 'woodward daemon'"), daemon, "the new program runs");
     host.sh("rm /etc/woodward/trees/t.toml; systemctl stop woodward");
     trees(&host, directory.path());
-    // A tree with a woodward of its own, which systemd starts again whatever ends it.
+    // Also cover a tree with its own woodward instance, which systemd restarts after any exit.
     host.sh(&run.replace("start woodward;", "enable --now woodward@t;"));
     host.sh("dpkg -r woodward 2>&1");
     let left = "pgrep -x sleep || true; ls /usr/bin/woodward 2>/dev/null || true";
     assert_eq!(host.sh(left), "");
     assert_eq!(host.sh("ls /etc/woodward/trees"), "t.toml", "a person's files stay");
 
-    // The same as rpm does it, beside no other package that it knows.
+    // Repeat with rpm, using a database that contains no other package.
     host.sh(&format!("{RPM} -i --nodeps /packages/woodward-0.1.0-*.rpm; {run}"));
     host.sh(&format!("{RPM} -e woodward"));
     assert_eq!(host.sh(left), "");
@@ -124,7 +124,7 @@ fn the_checkers_of_both_kinds_find_no_error() {
     for package in [package("rpm", "0.1.0", directory.path()), of_tree("--rpm")] {
         let out = Command::new("rpmlint").arg(package).output().expect("rpmlint is installed");
         let found = text(&out);
-        // Whoever publishes a package signs it.
+        // Signing is left to the publisher of the package.
         let errors: Vec<_> = found
             .lines()
             .filter(|line| line.contains(": E: ") && !line.ends_with(": E: no-signature"))
@@ -133,7 +133,8 @@ fn the_checkers_of_both_kinds_find_no_error() {
     }
 }
 
-/// Nothing that the machine of a developer happens to have is needed, and nothing but a person's files is left.
+/// The package needs nothing that only a developer's machine has, and its removal leaves only the operator's
+/// files.
 #[test]
 fn a_system_with_the_least_there_is_takes_the_package_and_is_rid_of_it() {
     let directory = tempfile::tempdir().expect("a directory can be made");
@@ -154,7 +155,7 @@ fn a_system_with_the_least_there_is_takes_the_package_and_is_rid_of_it() {
         let out = out.expect("it can be started");
         assert!(out.status.success(), "{}", text(&out));
         std::fs::copy(package(kind, "0.1.0", directory.path()), root.join("package")).expect("copied");
-        // Directories belong to a package that is not here: `filesystem`.
+        // Ignore directories, which belong to the `filesystem` package that is not installed here.
         let files = "find . -xdev ! -path './var/*' ! -type d | sort";
         let before = sh(files);
         sh(&install);
@@ -171,7 +172,7 @@ fn a_system_with_the_least_there_is_takes_the_package_and_is_rid_of_it() {
 
 const RPM: &str = "rpm --dbpath /var/lib/rpm-of-the-test";
 
-/// Trees as packages, of both kinds.
+/// Installs, upgrades and removes a packaged tree, as a deb and as an RPM.
 fn trees(host: &Host, packages: &Path) {
     let site = tempfile::tempdir().expect("a directory can be made");
     let serve = site.path().join("serve it");
@@ -192,8 +193,8 @@ fn trees(host: &Host, packages: &Path) {
     for (kind, [install, upgrade, remove]) in [("--deb", deb), ("--rpm", rpm)] {
         let first = of(kind, 1);
         if kind == "--deb" {
-            // What was removed and not purged starts again when it is installed again, and so does what was unpacked
-            // and not configured: dpkg calls that an upgrade.
+            // A package that was removed but not purged must start when it is reinstalled. So must one that
+            // was unpacked but not configured, which dpkg treats as an upgrade.
             let removed = format!("{install} '{first}' 2>&1; dpkg -r woodward-tree-site 2>&1");
             host.sh(&format!("{removed}; dpkg --unpack '{first}' 2>&1"));
         }
@@ -201,14 +202,14 @@ fn trees(host: &Host, packages: &Path) {
         let pids = "timeout 600 sh -c 'until pgrep -fx \"sleep 3003\" && pgrep -fx \"sleep 200N\"; do sleep 0.1; done'";
         let before = host.sh(&pids.replace('N', "1"));
         assert_eq!(host.sh("systemctl is-enabled site.service"), "enabled");
-        // A directory of the services may be called like the package.
+        // A service may have a directory with the same name as the package.
         let own = "/run/woodward-tree-site";
         host.sh(&format!("mkdir {own}; {upgrade} '{}' 2>&1; rmdir {own}", of(kind, 2)));
         let after = host.sh(&pids.replace('N', "2"));
         assert_eq!(after.lines().next(), before.lines().next(), "{kind}: what has not changed goes on");
         host.sh(&format!("{remove} woodward-tree-site 2>&1"));
-        // What systemd keeps of the fields of a unit's lines it removes itself, later; and it forgets a unit a moment after
-        // nobody needs it any more.
+        // systemd removes its records of a unit's log fields later by itself, and unloads a unit only shortly
+        // after it is no longer needed.
         let left = "left() {
                 pgrep -x sleep || true; systemctl list-units --all --plain --no-legend 'site*'
                 find /etc /usr/lib/systemd /usr/share /run /var/lib/woodward -ignore_readdir_race \
@@ -221,7 +222,7 @@ fn trees(host: &Host, packages: &Path) {
     }
 }
 
-/// A control system of real CORBA processes: installed, all at work, removed.
+/// Installs, runs and removes a control system of real CORBA processes.
 #[test]
 fn an_array_of_antennas_is_one_package() {
     let place = repository("target/tmp");

@@ -1,4 +1,4 @@
-//! Trees, and subtrees of them, as units that are `woodward run`, in a real systemd.
+//! Tests of supervised units, which run a tree or subtree with `woodward run`, on a real systemd.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ fn options(mode: Mode) -> Options {
     }
 }
 
-/// A systemd with the units of a tree.
+/// Boots a systemd with the units of a tree.
 fn made(text: &str, options: &Options) -> Systemd {
     Systemd::with(text, |file, units| write(file, units, options))
 }
@@ -51,16 +51,16 @@ fn a_tree_as_one_unit_lives_like_one_under_woodward() {
     bed.sh("systemctl start t");
     assert!(bed.holds(UP));
     let (main, a, b) = (bed.sh("systemctl show -P MainPID t"), bed.pid("t/a"), bed.pid("t/b"));
-    // A service that crashes is woodward's to restart.
+    // woodward restarts a crashed service.
     bed.sh(&format!("kill -KILL {a}"));
     bed.wait_for_successor("t/a", a);
     assert_eq!(bed.pid("t/b"), b);
-    // A keeper that is killed is systemd's; its services live on.
+    // systemd restarts a killed keeper, and its services keep running.
     let a = bed.pid("t/a");
     bed.sh(&format!("kill -KILL {main}"));
     bed.wait(&format!("[ $(systemctl show -P MainPID t) != {main} ] && {UP}"));
     assert_eq!((bed.pid("t/a"), bed.pid("t/b")), (a, b));
-    // A reload reads the tree again.
+    // `systemctl reload` applies the tree file.
     bed.sh("sed -i '0,/1000/s//2000/' /etc/woodward/trees/t.toml; systemctl reload t");
     bed.wait("pgrep -fx 'sleep 2000' && woodward is-up");
     assert_eq!(bed.pid("t/b"), b);
@@ -77,7 +77,7 @@ fn a_tree_as_one_unit_lives_like_one_under_woodward() {
 fn a_tree_that_has_ended_stays_ended_and_its_unit_says_how() {
     let bed = made(&format!("id = \"t\"\nintensity = 0\n{}", child("a", "")), &options(Mode::Supervised));
     let ended = "[ $(systemctl show -P ActiveState t) = STATE ]";
-    // It gives up.
+    // The tree gives up.
     bed.sh("systemctl start t");
     bed.wait(UP);
     bed.sh(&format!("kill -KILL {}", bed.pid("t/a")));
@@ -85,18 +85,19 @@ fn a_tree_that_has_ended_stays_ended_and_its_unit_says_how() {
     assert_eq!(bed.sh("systemctl show -P ExecMainStatus t"), "1");
     assert_eq!(bed.sh("systemctl show -P NRestarts t"), "0");
     assert!(!bed.holds("pgrep -x 'sleep|woodward'"));
-    // Somebody asks it to stop.
+    // The tree receives SIGTERM.
     bed.sh("systemctl start t; systemctl kill --kill-who=main --signal=TERM t");
     bed.wait(&ended.replace("STATE", "inactive"));
     assert_eq!(bed.sh("systemctl show -P Result t"), "success");
-    // A wrong tree file.
+    // The tree file is invalid.
     bed.sh("echo nonsense >> /etc/woodward/trees/t.toml; systemctl start t || true");
     bed.wait(&ended.replace("STATE", "failed"));
     assert_eq!(bed.sh("systemctl show -P ExecMainStatus t"), "78");
     assert_eq!(bed.sh("systemctl show -P NRestarts t"), "0");
 }
 
-/// A tree of which `t/s` cannot be said (a file with rotation), and which gives up at the second restart.
+/// Returns a tree that gives up at its second restart, and whose subtree `t/s` must be supervised because it
+/// rotates a log file.
 fn mixed() -> String {
     let inner = |id: &str, more: &str| child(id, more).replace("[[child]]", "[[child.child]]");
     let flags = "strategy = \"one_for_all\"\nintensity = 1\nperiod = \"1h\"";
@@ -110,7 +111,7 @@ fn mixed() -> String {
     )
 }
 
-/// The units of that tree. `is-active` alone would be content with one of them.
+/// The condition that all units of that tree are up. A plain `is-active` would succeed if any one is.
 const ALL_UP: &str = "[ $(systemctl is-active t t-a t-s t-z | grep -cx active) = 4 ] && woodward is-up";
 
 fn mostly_native() -> Options {
@@ -134,19 +135,20 @@ fn a_supervised_subtree_is_a_worker_of_its_native_parent() {
         bed.sh(&format!("kill -KILL {pid}"));
         pid
     };
-    // A crash inside is woodward's; nobody outside notices.
+    // woodward handles a crash inside the subtree, and no unit restarts.
     let (before, c) = (mains(), bed.pid("t/s/c"));
     crash("t/s/b");
     bed.wait_for_successor("t/s/c", c);
     assert_eq!(mains(), before);
-    // One too many: the subtree gives up, which is a crash of a child to the tree. What is younger restarts with it.
+    // A second crash makes the subtree give up. The tree treats that as a crash, and also restarts the later
+    // sibling.
     crash("t/s/c");
     bed.wait(&format!("[ $(systemctl show -P MainPID t-z) != {} ] && {ALL_UP}", before[3]));
     let now = mains();
     assert_eq!((&now[0], &now[1]), (&before[0], &before[1]));
     assert_ne!(now[2], before[2]);
     assert_eq!(bed.sh("pgrep -cx sleep"), "5");
-    // Once more: now the tree gives up.
+    // The second time, the tree itself gives up.
     let b = crash("t/s/b");
     bed.wait_for_successor("t/s/b", b);
     crash("t/s/b");
@@ -167,7 +169,7 @@ fn a_mixed_tree_stops_in_order_through_both_worlds() {
     assert!(places.is_sorted(), "{journal}");
 }
 
-/// Scores of `systemd-analyze security`: 0 is nothing exposed, 10 all of it.
+/// Returns a unit's `systemd-analyze security` score, from 0 (nothing exposed) to 10.
 fn score(bed: &Systemd, unit: &str) -> f64 {
     let out = bed.sh(&format!(
         "systemd-analyze security --offline=true --no-pager /etc/systemd/system/{unit}.service"
@@ -186,7 +188,7 @@ fn what_no_service_needs_is_forbidden_to_all_and_woodward_still_works() {
     let a = bed.pid("t/a");
     assert_eq!(bed.sh(&format!("ps -o user= -p {a}")), "nobody");
     assert_eq!(bed.sh(&format!("grep NoNewPrivs /proc/{a}/status | cut -f2")), "1");
-    // Its own sandbox, a restart, a keeper that is killed, a reload: all of it under the unit's restrictions.
+    // Sandboxing, a restart, a killed keeper and an apply must all work under the unit's restrictions.
     bed.sh(&format!("kill -KILL {a}"));
     bed.wait_for_successor("t/a", a);
     let (main, a) = (bed.sh("systemctl show -P MainPID t"), bed.pid("t/a"));

@@ -1,4 +1,4 @@
-//! `woodward units apply` in a real systemd: what was foretold happens, and nothing else.
+//! Tests that `woodward units apply` does exactly what it predicts, on a real systemd.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ fn tree(children: &[String]) -> String {
     format!("id = \"t\"\nstrategy = \"rest_for_one\"\n{}", children.concat())
 }
 
-/// One boot; the tree is changed again and again.
+/// One booted systemd on which the tree is changed repeatedly.
 struct Applied {
     bed: Systemd,
 }
@@ -34,8 +34,8 @@ impl Applied {
         output.iter().map(|row| (text(&row["unit"]), text(&row["what"]))).collect()
     }
 
-    /// Unit and main process of all that run of the tree, when nothing is being done any more: systemctl waits for those
-    /// that it was told to restart, not for those that restart with them.
+    /// Returns the main PID of each running unit of the tree, once all jobs are done. systemctl does not wait
+    /// for propagated restarts.
     fn mains(&self) -> BTreeMap<String, String> {
         self.bed.wait("! systemctl list-jobs --no-legend | grep -q '[.]service'");
         let shown = self.bed.sh("systemctl show -p Id -p MainPID 't*.service'");
@@ -48,7 +48,8 @@ impl Applied {
         pairs.filter(|(_, pid)| pid != "0").collect()
     }
 
-    /// Changes the tree; what the dry run says is what is said and done: units that restart, start and stop.
+    /// Changes the tree, and checks that the dry run, the real apply and the actual PIDs all agree on which
+    /// units restart, start and stop.
     fn check(&self, children: &[String], restarts: &str, starts: &str, stops: &str) {
         self.write(&tree(children));
         let before = self.mains();
@@ -81,7 +82,7 @@ impl Applied {
 fn exactly_what_was_foretold_gets_a_new_process() {
     let bed = Systemd::with(&tree(&[child("a", ""), child("b", ""), child("c", "")]), |_, _| {});
     let applied = Applied { bed };
-    // A tree that is down is only written.
+    // For a stopped tree, only the files are written.
     applied.apply("");
     assert!(applied.mains().is_empty());
     applied.apply("--now");
@@ -93,14 +94,14 @@ fn exactly_what_was_foretold_gets_a_new_process() {
     let with = |id: &str, more: &str| child(id, more);
     let b2 = with("b", "environment = { X = \"1\" }");
     applied.check(&[a.clone(), b2.clone(), c.clone()], "t-b t-c", "", "");
-    // What systemd takes over at once.
+    // These changes take effect without a restart.
     let b3 = with("b", "environment = { X = \"1\" }\nshutdown = \"2s\"\ndescription = \"second\"");
     applied.check(&[a.clone(), b3.clone(), c.clone()], "", "", "");
-    // One more in the middle, and another goes.
+    // Insert a child in the middle, then remove another.
     let n = with("n", "");
     applied.check(&[a.clone(), b3.clone(), n.clone(), c.clone()], "", "t-n", "");
     applied.check(&[b3.clone(), n.clone(), c.clone()], "", "", "t-a");
-    // All at once, in order.
+    // Add one child and change another in the same apply.
     let n2 = with("n", "environment = { X = \"1\" }");
     applied.check(&[a.clone(), b3, n2, c], "t-c t-n", "t-a", "");
     applied.bed.sh("systemctl stop t");
@@ -130,7 +131,7 @@ fn a_restart_that_an_apply_did_not_get_to_is_done_by_the_next() {
 #[test]
 fn what_is_asked_for_is_done_though_nobody_reads_what_it_says() {
     let applied = Applied { bed: Systemd::with(&tree(&[child("a", "")]), |_, _| {}) };
-    // The reader has gone when the verb begins.
+    // The pipe's reader is already closed when the command starts.
     let unread = |verb: &str, flags: &str| {
         let command = format!("woodward units {verb} /etc/woodward/trees/t.toml {WITH} {flags}");
         applied.bed.sh(&format!(

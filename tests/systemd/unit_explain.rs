@@ -1,4 +1,4 @@
-//! `woodward units explain`: every line of a unit has a key of the tree, or a person, behind it.
+//! Tests that `woodward units explain` attributes every line to a tree key or a manual change.
 
 use std::fs;
 use std::path::Path;
@@ -14,7 +14,7 @@ fn woodward(args: &[&str]) -> String {
     String::from_utf8_lossy(&out.stdout).into_owned()
 }
 
-/// The units of a tree, in a directory.
+/// Generates the units of a tree into a temporary directory.
 fn generated(tree: &Path, flags: &[&str]) -> tempfile::TempDir {
     let dir = tempfile::tempdir().expect("a temporary directory can be made");
     let path = |path: &Path| path.display().to_string();
@@ -39,7 +39,7 @@ fn every_line_of_every_unit_is_of_the_tree() {
             .filter(|file| !file.file_name().is_some_and(|n| n.to_string_lossy().starts_with('.')))
             .collect();
         assert!(!units.is_empty());
-        // Every third: each is a run of the program.
+        // Check only every third unit, because each needs a run of the program.
         for unit in units.iter().step_by(3) {
             for line in lines(unit, "") {
                 let origin = line["origin"].as_str().expect("text");
@@ -74,15 +74,15 @@ fn a_line_leads_to_its_place_in_the_tree_or_to_whoever_wrote_it() {
     };
     check("ExecStart", 0, "tree", Some("t/b"), Some(11));
     check("TimeoutStopSec", 0, "tree", Some("t/b"), Some(5));
-    // By the strategy of the supervisor.
+    // This line comes from the supervisor's `strategy`.
     let of_strategy = lines(&unit, "PartOf").iter().position(|line| line["tree_key"] == "strategy");
     check("PartOf", of_strategy.expect("it follows its sibling"), "tree", Some("t"), Some(2));
-    // A tree that is another now.
+    // The tree has changed since the unit was generated.
     fs::write(&tree, text.replace("\"3s\"", "\"4s\"")).expect("written");
     check("TimeoutStopSec", 0, "former", None, None);
     check("TimeoutStopSec", 1, "missing", Some("t/b"), Some(5));
     fs::write(&tree, text).expect("written");
-    // A person.
+    // The unit was edited manually.
     let own = fs::read_to_string(&unit).expect("it is there");
     fs::write(&unit, own.replace("TimeoutStopSec=3s", "TimeoutStopSec=8s")).expect("written");
     check("TimeoutStopSec", 0, "hand", None, None);

@@ -1,5 +1,5 @@
-//! `units/generated`: the units of every tree in `supervisors`, as they are committed. `WOODWARD_UPDATE=1` (`make units`)
-//! writes them anew.
+//! Tests of `units/generated`, the committed units of every tree in `supervisors`. `WOODWARD_UPDATE=1`
+//! (`make units`) regenerates them.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,7 +9,7 @@ use std::sync::Once;
 
 use crate::support::bed::{program, repository};
 
-/// For whom: nothing of the machine that makes them.
+/// The flags that make the units independent of the machine that generates them.
 const FIXED: [&str; 10] = [
     "--mode",
     "native",
@@ -23,7 +23,7 @@ const FIXED: [&str; 10] = [
     "/usr/bin/woodward",
 ];
 
-/// Trees with the directories of their units.
+/// Returns each tree file with the directory of its units.
 fn trees() -> Vec<(PathBuf, PathBuf)> {
     let entries = fs::read_dir(repository("supervisors")).expect("supervisors can be listed");
     let mut trees: Vec<PathBuf> = entries.map(|entry| entry.expect("listed").path()).collect();
@@ -41,7 +41,7 @@ fn trees() -> Vec<(PathBuf, PathBuf)> {
     trees
 }
 
-/// The units of a tree and their scores, as they are to be.
+/// Regenerates the units of a tree and their security scores.
 fn write(tree: &Path, units: &Path) {
     let out = generate(tree, units, "--force");
     assert!(out.status.success(), "{}", text(&out));
@@ -60,7 +60,7 @@ fn text(out: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr))
 }
 
-/// Verifies a directory of units as another systemd may: what the host lacks is there as something that can be executed.
+/// Runs the verifier on a directory of units. Programs that this host lacks are replaced by `/bin/true`.
 fn verify(units: &Path, programs: &[String]) -> Output {
     let mut command = Command::new(repository("tests/beds/systemd/systemd-bed"));
     command.arg("verify").arg("-b").arg(format!("{}:/usr/bin/woodward", program().display()));
@@ -70,7 +70,7 @@ fn verify(units: &Path, programs: &[String]) -> Output {
     command.arg(units).output().expect("the bed can be started")
 }
 
-/// What units start, but for woodward itself: where it lies, or would lie.
+/// Returns the absolute paths of the programs that the units execute, except woodward itself.
 fn programs(units: &Path) -> Vec<String> {
     let mut programs = Vec::new();
     for (_, text) in services(units) {
@@ -90,7 +90,7 @@ fn programs(units: &Path) -> Vec<String> {
     programs
 }
 
-/// Services of a directory, by name.
+/// Returns the text of each service in a directory, by name.
 fn services(units: &Path) -> BTreeMap<String, String> {
     let entries = fs::read_dir(units).expect("units can be listed");
     let paths = entries.map(|entry| entry.expect("listed").path());
@@ -99,7 +99,7 @@ fn services(units: &Path) -> BTreeMap<String, String> {
     services.map(|path| (name(&path), fs::read_to_string(&path).expect("a unit"))).collect()
 }
 
-/// What `systemd-analyze security` of 252 thinks of each service: 0 is best, 10 worst.
+/// Returns each service's `systemd-analyze security` score on systemd 252, from 0 (best) to 10.
 fn scores(units: &Path) -> BTreeMap<String, String> {
     let files = services(units).into_keys().map(|name| units.join(name));
     let mut command = Command::new("systemd-analyze");
@@ -116,7 +116,7 @@ fn scores(units: &Path) -> BTreeMap<String, String> {
     scores
 }
 
-/// The table of scores, for people and for programs.
+/// Formats the scores as a Markdown file and a JSON file.
 fn table(scores: &BTreeMap<String, String>) -> [(&'static str, String); 2] {
     let mut rows: Vec<(&String, &String)> = scores.iter().collect();
     let worst = |score: &str| score.parse::<f64>().expect("a number");
@@ -145,7 +145,7 @@ fn generated_units_are_those_of_the_trees() {
         let tables = table(&scores(&units)).into_iter().filter(differs);
         wrong.extend(tables.map(|(name, _)| format!("{}: differs\n", units.join(name).display())));
     }
-    assert!(wrong.is_empty(), "{}make units writes them anew", wrong.concat());
+    assert!(wrong.is_empty(), "{}run `make units` to regenerate them", wrong.concat());
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn every_generated_unit_passes_the_verifier() {
     }
 }
 
-/// The verifier is no formality: each of these is a finding.
+/// Shows that the verifier really checks something.
 #[test]
 fn the_verifier_sees_a_wrong_key_a_wrong_value_and_a_program_that_is_not_there() {
     let (_, units) =

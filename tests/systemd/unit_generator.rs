@@ -1,4 +1,5 @@
-//! woodward as a generator of systemd: trees in /etc are units, at boot and at each reload.
+//! Tests of woodward as a systemd generator, which turns the trees in /etc into units at boot and at each
+//! `daemon-reload`.
 
 use std::fs;
 use std::path::Path;
@@ -26,20 +27,20 @@ fn a_reload_picks_up_trees_that_came_changed_and_went() {
     );
     assert_eq!(bed.sh("systemctl show t.service -P SourcePath"), "/etc/woodward/trees/t.toml");
     bed.sh("sed -i s/1001/1002/ /etc/woodward/trees/t.toml");
-    // A broken tree is told, and costs the others nothing.
+    // A broken tree is reported and does not affect the others.
     bed.sh("echo 'id = \"b\" nonsense' > /etc/woodward/trees/b.toml");
     bed.sh("systemctl daemon-reload && systemctl restart t.service");
     bed.wait("pgrep -fx '/bin/sleep 1002'");
-    // One that went is no longer started; what runs of it is a person's to stop.
+    // A removed tree loses its units. Stopping it first is up to the operator.
     bed.sh("systemctl stop t.service; rm /etc/woodward/trees/*.toml; systemctl daemon-reload");
     assert!(!bed.holds("systemctl cat t.service") && !bed.holds("pgrep -x sleep"));
-    // What runs under woodward itself is left to it.
+    // No units are generated if `woodward.service` runs the trees.
     bed.sh("echo 'id = \"w\"' > /etc/woodward/trees/w.toml; systemctl enable woodward.service");
     bed.sh("systemctl daemon-reload");
     assert!(!bed.holds("systemctl cat w.service"));
 }
 
-/// Calls it as systemd does, under its name.
+/// Runs the generator as systemd does, through a link with the generator's name.
 fn generator(trees: &Path, out: &Path) -> Output {
     let name = out.with_file_name("woodward-generator");
     if !name.exists() {

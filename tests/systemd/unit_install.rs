@@ -1,4 +1,4 @@
-//! Units of a tree put in place and taken away again, on a real systemd.
+//! Tests of `units install` and `units remove` on a real systemd.
 
 use crate::systemd::Systemd;
 
@@ -19,7 +19,7 @@ id      = "third"
 command = ["/bin/sleep", "1003"]
 "#;
 
-/// A host that starts at boot what no preset forbids, as Debian does.
+/// Boots a host that enables units by default, as Debian does.
 fn up() -> Systemd {
     let bed = Systemd::up(TREE, |_, text| text);
     bed.sh("rm -r /etc/systemd/system-preset");
@@ -38,7 +38,7 @@ fn installed_a_tree_runs_and_removed_it_leaves_no_file_no_link_and_no_process() 
     bed.wait("pgrep -fx '/bin/sleep 1003'");
     assert!(bed.holds("test -L /etc/systemd/system/multi-user.target.wants/t.service"));
     assert!(bed.holds("systemctl cat t-first.service | grep -q Generated"));
-    // Again: nothing is touched, and nobody restarted.
+    // A second install changes no file and restarts nothing.
     let pid = bed.sh("pgrep -fx '/bin/sleep 1001'");
     bed.sh(&format!("{INSTALL} 2>&1 | grep ' 0 new, 0 changed, 0 removed'"));
     assert_eq!(bed.sh("pgrep -fx '/bin/sleep 1001'"), pid);
@@ -73,10 +73,10 @@ fn presets_of_the_host_decide_whether_a_tree_starts_with_it() {
     let output = bed.sh(INSTALL);
     assert!(output.contains("t.service: not enabled"), "{output}");
     assert!(!bed.holds("test -e /etc/systemd/system/multi-user.target.wants/t.service"));
-    // What a person has enabled since stays so.
+    // A unit that was enabled manually stays enabled.
     bed.sh("systemctl enable t.service");
     assert!(bed.sh(INSTALL).contains("t.service: enabled"));
-    // Changed by hand: nothing is stopped, nothing removed.
+    // With a manually edited unit, nothing is stopped or removed.
     bed.sh("systemctl start t.service; echo '# mine' >> /etc/systemd/system/t-first.service");
     let output = bed.sh("! woodward units remove t 2>&1");
     assert!(output.contains("t-first.service: it was edited manually"), "{output}");
@@ -186,7 +186,7 @@ fn presets_that_could_not_be_applied_are_applied_by_the_next_install() {
     assert!(output.contains("cannot preset"), "{output}");
     bed.sh(&format!("rm {wants}"));
     assert!(bed.sh(INSTALL).contains("t.service: enabled"));
-    // Once they are, it is a person's again.
+    // Once the presets are applied, the operator's choice is respected again.
     bed.sh("systemctl disable t.service");
     assert!(bed.sh(INSTALL).contains("t.service: not enabled"));
 }

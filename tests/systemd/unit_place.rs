@@ -1,4 +1,4 @@
-//! Files of units, as a careful operator expects them: what is ours is kept up to date, what is a person's is left.
+//! Tests of writing unit files: generated files are kept up to date, and the operator's files are left alone.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -19,7 +19,7 @@ id      = "mail"
 command = ["/bin/sleep", "2000"]
 "#;
 
-/// A tree file, and a directory for its units.
+/// A tree file and a directory for its units.
 struct Fixture {
     dir: tempfile::TempDir,
 }
@@ -49,7 +49,8 @@ impl Fixture {
         fs::read_to_string(self.unit(name)).expect("a unit can be read")
     }
 
-    /// `woodward units VERB t.toml …`, which must end with this code; what it printed, errors last.
+    /// Runs `woodward units COMMAND t.toml …`, and checks its exit code and output. Returns standard output
+    /// followed by standard error.
     fn check(&self, verb: &str, args: &[&str], code: i32, texts: &[&str]) -> String {
         let mut command = Command::new(program());
         command.current_dir(self.dir.path()).args(["units", verb, "t.toml"]).args(args);
@@ -72,7 +73,7 @@ impl Fixture {
     }
 }
 
-/// Names in a directory, sorted.
+/// Returns the sorted file names in a directory.
 fn names(dir: &Path) -> Vec<String> {
     let entries = fs::read_dir(dir).expect("a directory can be listed");
     let mut names: Vec<String> =
@@ -149,7 +150,7 @@ fn two_trees_share_a_directory_and_take_nothing_from_each_other() {
     fixture.generate();
     assert!(first.iter().all(|name| fixture.unit(name).exists()));
     assert!(fixture.unit("u-web.service").exists());
-    // The same names: those of the first stay.
+    // If the names collide, the first tree's files are kept.
     let before = fixture.read("t-web.service");
     fixture.tree("id = \"t-web\"\n[[child]]\nid = \"x\"\ncommand = \"/bin/true\"\n");
     let wrong = ["cannot overwrite units/t-web.service: it belongs to the tree t", "--prefix"];
@@ -231,7 +232,7 @@ fn what_lies_beside_a_tree_is_read_here_and_named_where_it_will_lie() {
 fn a_unit_with_a_secret_in_it_is_for_root_alone() {
     let tree = TREE.replace("\"2000\"]", "\"2000\"]\nenvironment_file = \"secrets\"");
     let fixture = Fixture::new(&tree);
-    // A file that systemd would read in another way: its values stand in the unit.
+    // systemd would parse this file differently, so its values are copied into the unit.
     fs::write(fixture.dir.path().join("secrets"), "PASSWORD=hunter2 # \\x\n").expect("written");
     fixture.generate();
     let mode = |name: &str| fs::metadata(fixture.unit(name)).expect("it is there").mode() & 0o777;

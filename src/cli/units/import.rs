@@ -96,7 +96,7 @@ fn findings(imported: &Imported) -> String {
     for left in &imported.left {
         let place = left.place.as_ref();
         let place = place.map_or(left.unit.clone(), |p| format!("{}:{}:{}", p.file, p.line, p.column));
-        out += &format!("{place}: not imported: {}={}: {}\n", left.key, left.value, left.why);
+        out += &format!("{place}: left: {}={}: {}\n", left.key, left.value, left.why);
     }
     let unwritten = imported.text.matches(&format!("command = {UNWRITTEN}")).count();
     if unwritten > 0 {

@@ -109,7 +109,7 @@ impl Writer<'_> {
         if source.is_absolute() {
             let source = source.display().to_string();
             let file = escape::address(&source);
-            let rule = "systemctl help shows the tree.";
+            let rule = "Links to the tree file in systemctl status and systemctl help.";
             self.unit.set(Section::Unit, "Documentation", file, "", rule);
             let rule = "Lets systemctl report that the tree file has changed.";
             self.unit.set(Section::Unit, "SourcePath", escape::specifiers(&source), "", rule);

@@ -1,15 +1,15 @@
-//! No key of a worker is passed over in silence.
+//! Tests that every worker key produces a unit line or a deviation.
 
 use std::collections::BTreeSet;
 
 use crate::tree::{self, keys};
 use crate::units::{self, Mode, Options};
 
-/// Keys that have no bearing on how a unit runs. `apply_first` only orders the steps of `woodward apply`, and the others are decided
-/// when the tree is planned.
+/// The keys that do not affect how a unit runs. `apply_first` only orders the steps of `woodward apply`, and
+/// the others are resolved when the tree is planned.
 const PLANNED: &[&str] = &["each", "only", "enabled", "apply_first"];
 
-/// One way to write each key, beside what it needs. Dotted: in a table.
+/// A sample use of each key, with any other keys that it needs. Dotted names are keys inside a table.
 const WRITTEN: &[(&str, &str)] = &[
     ("id", "id = \"other\""),
     ("description", "description = \"words\""),
@@ -143,7 +143,7 @@ const WRITTEN: &[(&str, &str)] = &[
     ("harden", "harden = \"strict\""),
 ];
 
-/// What a tree with a worker of these keys says: its units, and where they deviate.
+/// Renders a tree whose worker has these keys, and returns its units and deviations as text.
 fn rendered(own: &str) -> String {
     let dir = tempfile::tempdir().expect("a temporary directory can be made");
     let file = dir.path().join("t.toml");
@@ -165,7 +165,7 @@ fn rendered(own: &str) -> String {
     format!("{}{:?}", units.concat(), rendering.deviations)
 }
 
-/// What stands in the place of a key when only that key is missing.
+/// Returns the sample for `key` with only that key removed.
 fn without(key: &str, own: &str) -> String {
     let written = |k: &str| WRITTEN.iter().find(|(known, _)| *known == k).map(|(_, text)| *text);
     let instead = match key {

@@ -1,4 +1,4 @@
-//! Trees that became units come back as the trees they were; units of others become trees that can be run.
+//! Round-trip tests: importing a tree's generated units gives back an equivalent tree.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -43,7 +43,7 @@ fn plan(file: &Path) -> Plan {
     }
 }
 
-/// The plan of a tree of this text.
+/// Loads a tree from text.
 pub fn plan_of(text: &str) -> Plan {
     let dir = tempfile::tempdir().expect("a temporary directory can be made");
     let file = dir.path().join("tree.toml");
@@ -51,12 +51,12 @@ pub fn plan_of(text: &str) -> Plan {
     plan(&file)
 }
 
-/// The native units of a plan, read.
+/// Renders a plan as native units and reads them back.
 fn graph(plan: &Plan) -> UnitGraph {
     asked(plan, None)
 }
 
-/// The same, if this one alone is asked for.
+/// Like [`graph`], but requests only `unit` if it is given.
 fn asked(plan: &Plan, unit: Option<&str>) -> UnitGraph {
     let rendering = units::generate(plan, &options()).expect("every tree can be rendered");
     let mut search_path = SearchPath::default();
@@ -72,24 +72,25 @@ fn asked(plan: &Plan, unit: Option<&str>) -> UnitGraph {
     UnitGraph::new(&search_path, &names, Release::default())
 }
 
-/// What a plan means, as far as units say it: a line per supervisor and worker.
+/// Describes the parts of a plan that units can express, as text for comparison.
 fn meaning(plan: &Plan) -> String {
     let mut out = String::new();
     supervisor(plan, &plan.tree.id, &plan.tree.root, &mut out);
-    // By this a program is looked up in the PATH of its service; it may be the tree's word or that of the units.
+    // Ignore `/usr/bin/env`, which either the tree or the generated unit may add to look up a program in
+    // `PATH`.
     out.replace("[\"/usr/bin/env\", ", "[")
 }
 
 fn supervisor(plan: &Plan, path: &str, spec: &Supervisor, out: &mut String) {
     let list = children(spec);
     let names: Vec<&str> = list.iter().map(|child| &*child.id).collect();
-    // Who is never restarted, or has an account of its own, does not count.
+    // A child that is never restarted, or has its own restart limit, does not count toward the supervisor's.
     let own = |child: &Child| matches!(&child.kind, Kind::Worker(worker) if worker.limit.is_some());
     let counts = list.iter().any(|child| child.restart != Restart::Temporary && !own(child));
     let limits = if counts { format!("{} in {}s", spec.intensity, spec.period) } else { "none".into() };
     writeln!(out, "{path}: {names:?}, waves {:?}, {limits}, {:?}", waves(spec), spec.retry_after)
         .expect("text");
-    // The end of a temporary child restarts nobody, so it may not tell which strategy it is.
+    // A temporary child's exit restarts no sibling, so it cannot reveal the strategy.
     for (at, group) in groups(spec).iter().enumerate() {
         let lasting: Vec<&str> = group
             .iter()
@@ -103,7 +104,7 @@ fn supervisor(plan: &Plan, path: &str, spec: &Supervisor, out: &mut String) {
     let significant = list.iter().filter(|child| child.significant).count();
     writeln!(out, "  {significant} significant, {:?}", (significant > 1).then_some(spec.auto_shutdown))
         .expect("text");
-    // Only a worker can fail in its start.
+    // Only a worker can fail its first start.
     let fails = list.iter().any(|child| matches!(child.kind, Kind::Worker(_)));
     writeln!(out, "  {:?}", fails.then_some(spec.initial_start)).expect("text");
     list.iter().for_each(|below| child(plan, &format!("{path}/{}", below.id), below, out));
@@ -151,10 +152,11 @@ fn child(plan: &Plan, path: &str, spec: &Child, out: &mut String) {
         .expect("text");
 }
 
-/// What is found in the units of a plan, left of them, or different in the tree that they become.
+/// Returns the lint findings, skipped lines and differences from a plan's round trip, or `None` if there are
+/// none.
 fn differences(name: &str, plan: &Plan) -> Option<String> {
     let graph = graph(plan);
-    // What a tree asks for may be a pitfall.
+    // A tree may deliberately ask for these pitfalls.
     let asked = ["stop-timeout-infinity", "kill-mode-process"];
     let found = lint(&graph).into_iter().filter(|finding| !asked.contains(&finding.pitfall.name));
     let found: Vec<String> = found.map(|finding| finding.to_string()).collect();

@@ -1,4 +1,4 @@
-//! What is foretold about units happens in a real systemd: each pitfall that names an event, with the event.
+//! Checks on a real systemd that the effects predicted by lint and import really happen.
 
 use std::fs;
 use std::path::Path;
@@ -13,19 +13,19 @@ use woodward::units::read::{SearchPath, UnitGraph, load::Entry};
 use crate::support::wait;
 use crate::systemd::units::bed::Bed;
 
-/// A case: units, what happens to them, and what is foretold.
+/// A set of units with a pitfall, an event that triggers it, and the predicted outcome.
 struct Case {
-    /// The pitfall that is found in the last unit.
+    /// The pitfall that lint must find.
     pitfall: &'static str,
-    /// `# NAME` begins a unit.
+    /// The units as text, in which `# NAME` begins each unit.
     units: String,
-    /// A script that makes it happen; units are started before by `systemctl start` of the last one.
+    /// The script that triggers the pitfall, after the dependent unit has been started.
     event: &'static str,
-    /// A condition that becomes true.
+    /// A shell condition that must become true.
     outcome: &'static str,
 }
 
-/// A service that runs for ever.
+/// Returns a service that runs forever.
 fn unit(name: &str, unit: &str, service: &str) -> String {
     format!("# {name}\n[Unit]\n{unit}\n[Service]\nType=exec\nExecStart=/bin/sleep 1000\n{service}\n")
 }
@@ -214,7 +214,7 @@ fn cases() -> Vec<Case> {
     ]
 }
 
-/// The units of a case, read from a directory.
+/// Builds the graph of a case's units.
 fn graph(units: &[(String, String)]) -> UnitGraph {
     let mut search_path = SearchPath::default();
     let directory = search_path.directory("");
@@ -231,7 +231,7 @@ fn split(text: &str) -> Vec<(String, String)> {
     units.map(|(name, text)| (name.to_owned(), text.to_owned())).collect()
 }
 
-/// Takes the units of the last case away and brings these.
+/// Replaces the previous case's units with these.
 fn load(bed: &mut Bed, units: &[(String, String)]) {
     let directory = bed.path().join("units");
     fs::remove_dir_all(&directory).ok();
@@ -255,7 +255,7 @@ fn wait(bed: &mut Bed, condition: &str) -> bool {
     true
 }
 
-/// `is UNIT STATE`.
+/// Defines the shell function `is UNIT STATE`.
 const IS: &str = "is() { [ $(systemctl show -P ActiveState $1) = $2 ]; }";
 
 #[test]
@@ -284,7 +284,8 @@ fn what_lint_foretells_happens() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// Each dependency of one unit on another, and whether `After=` is there: what a crash does is what `import` says.
+/// For each kind of dependency, with and without a restart delay, checks that a crash has the effect that the
+/// importer predicts.
 #[test]
 fn a_crash_restarts_whom_the_units_say() {
     let mut bed = Bed::up();
@@ -293,7 +294,7 @@ fn a_crash_restarts_whom_the_units_say() {
     let delays = ["200ms", "0"];
     let keys = ["Wants", "Requires", "Requisite", "BindsTo", "PartOf", "StopPropagatedFrom"];
     for (delay, key) in delays.iter().flat_map(|delay| keys.iter().map(move |key| (delay, key))) {
-        // e is PartOf d: it goes with it.
+        // `e` is `PartOf=` `d`, so it follows whatever happens to `d`.
         let units = split(
             &(provider("").replace("200ms", delay)
                 + &unit(
@@ -355,7 +356,7 @@ fn values_are_what_systemd_reads() {
                 let words: Vec<String> = argv.iter().map(|word| unit.name.expand(&word.text).0).collect();
                 words.join(" ")
             };
-            // A specifier of the host is not known here.
+            // Host specifiers are not expanded here, so such lines cannot be compared.
             let unknown = |text: &str| text.contains('%');
             compared += 1;
             if !ours.iter().any(|(_, command)| shown(&command.argv) == argv || unknown(&shown(&command.argv)))

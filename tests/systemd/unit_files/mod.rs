@@ -1,4 +1,4 @@
-//! Unit files of other people: read, judged, made into trees.
+//! Tests of reading, linting and importing unit files.
 
 mod back;
 mod fates;
@@ -12,10 +12,10 @@ use woodward::units::read::import;
 use woodward::units::read::lint::{self, lint};
 use woodward::units::read::{Loaded, SearchPath, UnitGraph, keys, load::Entry};
 
-/// Where the units of this machine lie.
+/// The directory of this machine's stock units.
 const STOCK: &str = "/usr/lib/systemd/system";
 
-/// A directory of unit files, with the directories of drop-ins and links in it.
+/// Loads a directory of unit files, including its drop-in and link directories.
 fn search_path(path: &Path) -> SearchPath {
     let mut search_path = SearchPath::default();
     let directory = search_path.directory(path.display().to_string());
@@ -64,8 +64,9 @@ fn what_is_found_in_the_units_of_this_machine_is_true() {
     let search_path = search_path(Path::new(STOCK));
     let names: Vec<String> = search_path.units(0).map(str::to_owned).collect();
     let found = lint(&UnitGraph::new(&search_path, &names, Release(252)));
-    // Each was looked at: they have no limit for stopping, leave processes behind, give up after five quick failures, or
-    // (rc-local) start without a network, or (docker) have their limit where systemd took it before 229.
+    // Each of these was confirmed: the units have no stop timeout, leave processes behind, give up after five
+    // quick failures, start without a network (rc-local), or have their start limit where systemd before 229
+    // read it (docker).
     let true_ones = [
         "kill-mode-process",
         "limit-at-once",
@@ -91,7 +92,7 @@ fn every_pitfall_is_explained() {
     assert!(missing.is_empty(), "docs/reference/unit-lints.md lacks\n{}", missing.join("\n"));
 }
 
-/// A real deployment as its people wrote it: what becomes of it, and what it implements.
+/// Imports the manually written units of a real deployment, and checks the tree and the strategies found.
 #[test]
 fn a_deployment_becomes_a_tree_that_can_be_run() {
     let search_path = search_path(&crate::support::bed::repository("tests/systemd/unit_files/acs"));

@@ -1,7 +1,7 @@
-//! The mini-ACS under a real systemd: fourteen real CORBA processes as native units, and as one unit that is
-//! `woodward run`.
+//! Runs the mini-ACS, fourteen real CORBA processes, under a real systemd: as native units and as one
+//! supervised unit.
 //!
-//! Needs what `examples/mini-acs/install` installs; without it these tests fail, they do not skip.
+//! These tests need what `examples/mini-acs/install` installs. Without it they fail instead of being skipped.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -10,7 +10,7 @@ use super::bed::Bed;
 use crate::support::bed::{program, repository};
 use crate::support::wait;
 
-/// Every process, and those that must be ready before it starts and gone only after it.
+/// Each service, with the services that must be ready before it starts and must stop after it.
 const PARTS: [(&str, &[&str]); 14] = [
     ("naming", &[]),
     ("interface-repository", &["naming"]),
@@ -28,7 +28,7 @@ const PARTS: [(&str, &[&str]); 14] = [
     ("containers/AcquisitionContainer", &["manager"]),
 ];
 
-/// A booted systemd with the units of the mini-ACS, none started.
+/// A booted systemd with the units of the mini-ACS installed but not started.
 struct Acs(Bed);
 
 impl Acs {
@@ -57,10 +57,10 @@ impl Acs {
         }
     }
 
-    /// A property of the unit of each part.
+    /// Returns a property of each service's unit.
     fn properties(&mut self, name: &str) -> BTreeMap<&'static str, String> {
         let units = PARTS.map(|(part, _)| unit(part)).join(" ");
-        // An empty value is a line as well; one line between two units.
+        // `grep` drops the blank lines between units, but keeps empty values.
         let output = self.0.sh(&format!("systemctl show -p {name} {units} | grep ="));
         let values: Vec<String> = output
             .lines()
@@ -76,7 +76,7 @@ impl Acs {
         times.map(|(part, time)| (part, time.parse().expect("microseconds"))).collect()
     }
 
-    /// All parts are up, and nothing is being done.
+    /// Waits until all services are active and no jobs are left.
     fn wait_until_up(&mut self) {
         self.wait("everything to be up", |bed| {
             let units = PARTS.map(|(part, _)| unit(part)).join(" ");
@@ -85,7 +85,7 @@ impl Acs {
         });
     }
 
-    /// SIGKILL to the main process of one part; the parts that were started again.
+    /// Kills one service's main process, and returns the services that restarted.
     fn restarted_by_kill_of(&mut self, victim: &'static str) -> Vec<&'static str> {
         let before = self.properties("InvocationID");
         self.0.sh(&format!("systemctl kill --kill-whom=main -s KILL {}", unit(victim)));
@@ -99,7 +99,7 @@ impl Acs {
         PARTS.iter().map(|(part, _)| *part).filter(|part| now[part] != before[part]).collect()
     }
 
-    /// How many containers the manager knows.
+    /// Returns the number of containers that are logged in at the manager.
     fn logged_in(&mut self) -> usize {
         let miniacs = repository("examples/mini-acs/miniacs.py");
         let output =
@@ -114,8 +114,8 @@ impl Acs {
         }
     }
 
-    /// Waits until no process of the mini-ACS is left. systemd is done with a unit when its group is empty, a moment before the
-    /// last process, which is not the main one, is gone.
+    /// Waits until no process of the mini-ACS is left. systemd considers a unit stopped once its cgroup is
+    /// empty, which is slightly before the last process disappears.
     fn wait_until_nothing_is_left(&mut self) {
         self.wait("nothing to be left", |bed| {
             bed.sh("ps -eo comm=,args= | grep -E '^(omni|miniC|python3|woodward)'").is_empty()
@@ -160,7 +160,7 @@ fn the_mini_acs_runs_as_native_units() {
     assert_eq!(failed, "", "a stop is no failure");
 }
 
-/// Path and generation of every process, as woodward knows them.
+/// Returns the generation of each service, by path.
 fn generations(bed: &mut Bed) -> BTreeMap<String, u64> {
     let output = bed.sh("woodward status --json");
     let rows: Vec<serde_json::Value> =

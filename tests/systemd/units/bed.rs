@@ -1,4 +1,5 @@
-//! One boot of a real systemd with a shell in it and a directory that both see: here `path()`, there `/proof`.
+//! The test harness: a booted systemd with a shell inside, and a shared directory that is `path()` outside
+//! and `/proof` inside.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -10,10 +11,11 @@ use std::sync::mpsc::{Receiver, channel};
 use crate::support::bed::{program, repository};
 use crate::support::wait;
 
-/// Ends the answer of the shell.
+/// The line that marks the end of a script's output.
 const MARK: &str = "@end@";
 
-/// A systemd with `woodward` in `/usr/bin` and the services' program in `/opt/proof`. Dropping it ends all.
+/// A systemd with `woodward` in `/usr/bin` and the test service in `/opt/proof`. Dropping it shuts everything
+/// down.
 pub struct Bed {
     name: String,
     dir: tempfile::TempDir,
@@ -23,12 +25,12 @@ pub struct Bed {
 }
 
 impl Bed {
-    /// The release is that of this host, or of the tree of another one: `UNITS_ROOT`.
+    /// Boots this host's systemd, or the one in the root directory `$UNITS_ROOT`.
     pub fn up() -> Bed {
         Bed::seeing(&[])
     }
 
-    /// The same, with further directories of this host at their places.
+    /// Like [`Bed::up`], but also mounts these host directories at the same paths.
     pub fn seeing(directories: &[&Path]) -> Bed {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let name = format!("proof-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
@@ -65,18 +67,18 @@ impl Bed {
         bed
     }
 
-    /// The directory, as it is called out here.
+    /// Returns the shared directory's path on the host.
     pub fn path(&self) -> PathBuf {
         self.dir.path().to_owned()
     }
 
-    /// Writes units, by name and text, to where the manager reads them.
+    /// Installs units, given as name and text, and reloads systemd.
     pub fn load(&mut self, units: &[(String, String)]) {
         self.write(units, "/etc/systemd/system");
         assert_eq!(self.sh("systemctl daemon-reload"), "", "systemd does not take the units");
     }
 
-    /// Writes files, by name and text, to a directory of the inside.
+    /// Writes files, given as name and text, to a directory inside.
     pub fn write(&mut self, files: &[(String, String)], to: &str) {
         let dir = self.path().join("files");
         fs::create_dir_all(&dir).expect("a directory can be made");
@@ -97,7 +99,7 @@ impl Bed {
         }
     }
 
-    /// What a script prints, errors too.
+    /// Runs a script and returns its standard output and standard error.
     pub fn sh(&mut self, script: &str) -> String {
         writeln!(self.input, "{script}\necho; echo {MARK}").expect("the shell listens");
         let mut output = String::new();

@@ -1,4 +1,5 @@
-//! `initial_start = "fail"`: what has started is taken back.
+//! Tests of `initial_start = "fail"`, under which a failed first start stops the services that have already
+//! started.
 
 use super::bed::Bed;
 
@@ -18,9 +19,9 @@ fn child(depth: &str, id: &str, command: &str, keys: &str) -> String {
     )
 }
 
-/// Ready, then for ever there.
+/// A service that becomes ready and runs forever.
 const GOOD: &str = "systemd-notify --ready; exec sleep infinity";
-/// Counts its starts, and is never ready.
+/// A service that records each start and never becomes ready.
 const BAD: &str = "echo start >>/proof/starts; exit 1";
 const STARTS: &str = "wc -l </proof/starts";
 
@@ -49,7 +50,7 @@ fn a_failed_first_start_below_is_one_of_all_that_start_with_it() {
 
 #[test]
 fn a_failed_restart_is_counted_and_not_taken_back() {
-    // Good at its first start, bad at the next two, good again.
+    // The service succeeds at its first start, fails the next two, and then succeeds again.
     let b = "n=$(cat /proof/n 2>/dev/null || echo 0); echo $((n+1)) >/proof/n; \
              case $n in 1|2) exit 1;; esac; systemd-notify --ready; exec sleep infinity";
     let tree = format!(

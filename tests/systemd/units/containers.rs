@@ -1,9 +1,10 @@
-//! Containers, and units of others, as native units: however short the time to stop is, nothing is left of one that was
-//! stopped, and the next start finds its name free.
+//! Tests of containers and existing units as native units. However short the stop timeout is, a stopped
+//! container is removed completely, so its name is free for the next start.
 
 use crate::systemd::Systemd;
 
-/// They do not end when they are asked to. `own.service` has ten times as long as the tree gives it.
+/// All three services ignore the stop signal. The stop timeout of `own.service` is much longer than the
+/// tree's.
 const TREE: &str = r#"id = "t"
 [[child]]
 id        = "short"
@@ -23,7 +24,7 @@ shutdown = "1s"
 unit     = "own.service"
 "#;
 
-/// An engine that takes longer to remove a container than that has to stop.
+/// Installs a container runtime that takes longer to remove a container than the container has to stop.
 const SLOW: &str = r#"
 mkdir -p /srv/root/bin && cp /bin/busybox /srv/root/bin && ln -s busybox /srv/root/bin/sh
 cat >/usr/local/bin/runc <<END

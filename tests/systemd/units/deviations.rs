@@ -1,4 +1,5 @@
-//! Each named deviation, shown: the rendering names it at its place, and a real systemd does what it says.
+//! One test for each named deviation: the rendering reports it at the right path, and a real systemd behaves
+//! as described.
 
 use std::fs;
 use std::path::Path;
@@ -8,7 +9,7 @@ use woodward::units::{Deviation, Options, Scope};
 use super::bed::Bed;
 use crate::support::bed::repository;
 
-/// The units of a tree of this name, started; the deviation is named at this path.
+/// Starts the units of the tree `t`, after checking that the deviation is reported at `path`.
 fn shown(deviation: Deviation, path: &str, tree: &str) -> Bed {
     let mut bed = Bed::up();
     let units = named(deviation, path, tree, super::options());
@@ -17,7 +18,7 @@ fn shown(deviation: Deviation, path: &str, tree: &str) -> Bed {
     bed
 }
 
-/// Names and texts of the units.
+/// Checks that the deviation is reported at `path`, and returns the names and texts of the units.
 fn named(deviation: Deviation, path: &str, tree: &str, options: Options) -> Vec<(String, String)> {
     let rendering = super::render_with(&super::plan("t", tree), &options);
     let named = rendering.deviations.iter().any(|d| d.deviation == deviation && d.path == path);
@@ -25,13 +26,13 @@ fn named(deviation: Deviation, path: &str, tree: &str, options: Options) -> Vec<
     rendering.units.iter().map(|unit| (unit.name.clone(), unit.to_string())).collect()
 }
 
-/// A child that does nothing, with these keys.
+/// Returns a child that only sleeps, with these extra keys.
 fn sleeper(id: &str, keys: &str) -> String {
     format!("[[child]]\nid = {id:?}\ncommand = [\"sleep\", \"infinity\"]\nbackoff = false\n{keys}\n")
 }
 
-/// A service of a tree `t` that runs a script. The tree never gives up, however long one that ends again and again is looked
-/// at.
+/// Returns a tree `t` with one service that runs a script. Its restart limit is so high that a crash loop
+/// does not end the test.
 fn script(text: &str, keys: &str) -> String {
     format!(
         "id = \"t\"\nintensity = 1000\n[[child]]\nid = \"a\"\ncommand = [\"sh\", \"-c\", {text:?}]\nbackoff = false\n{keys}\n"
@@ -126,8 +127,8 @@ fn deviation_time_per_command() {
     let sleeps = ["[\"sleep\", \"2\"]"; 6].join(", ");
     let keys = format!("before_start = [{sleeps}]\nready = {{ notify = true, within = \"10s\" }}");
     let tree = script("systemd-notify --ready; exec sleep infinity", &keys);
-    // All of it takes longer than `within`, so with one time for all it would never run. How often it is tried does not
-    // matter: on a busy machine a part may take too long as well.
+    // The hooks together take longer than `within`, so the service could never start under a total timeout.
+    // Retries are allowed, because a single hook may time out on a busy machine.
     let mut bed = shown(Deviation::TimePerCommand, "t/a", &tree);
     bed.wait(RUNS);
 }
@@ -147,7 +148,7 @@ fn deviation_no_stop_command_when_sick() {
     bed.wait("journalctl -u t-a | grep -q 'Watchdog timeout'");
     assert_eq!(bed.sh("ls /run/asked >/dev/null 2>&1 || echo not asked"), "not asked");
     bed.wait(RUNS);
-    // The watchdog may be quicker than the stop.
+    // The watchdog may fire before the stop, so retry.
     bed.wait("systemctl start t-a; systemctl stop t-a; [ -e /run/asked ]");
 }
 
@@ -191,7 +192,7 @@ fn deviation_log_rate() {
     bed.wait("[ $(wc -l </run/a.log) = 100 ]");
 }
 
-/// A file of the environment: systemd cannot read what is separated by NUL.
+/// Writes an environment file and returns the tree key for it. systemd cannot read a NUL-separated file.
 fn environment_file(dir: &Path, text: &str) -> String {
     let file = dir.join("env");
     fs::write(&file, text).expect("a file can be written");
@@ -251,7 +252,7 @@ fn deviation_socket_order() {
         "echo \"order $LISTEN_FDNAMES\"; exec sleep infinity",
         "listen = [{ name = \"z\", unix = \"/run/z\" }, { name = \"a\", unix = \"/run/a\" }]",
     );
-    // Each of them is there, under its name; which is first nobody says.
+    // Both sockets are passed under their names, in either order.
     let mut bed = shown(Deviation::SocketOrder, "t/a", &tree);
     bed.wait("journalctl -o cat -u t-a | grep -qx 'order z:a\\|order a:z'");
 }

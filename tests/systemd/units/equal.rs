@@ -1,4 +1,4 @@
-//! When the two sides did the same.
+//! Decides whether the native units and woodward behaved the same.
 
 use woodward::units::{Deviates, Deviation};
 use woodward_engine::spec::Restart;
@@ -7,25 +7,26 @@ use super::incident::{Incident, Story};
 use super::shape::{Shape, is_within};
 use super::trace::{Fate, Trace, What, line};
 
-/// What the units did otherwise than woodward.
+/// A difference between the behaviour of the units and that of woodward.
 #[derive(Clone, Debug)]
 pub struct Difference {
-    /// One worker, or two whose events are in order.
+    /// One worker, or two workers whose events are ordered.
     pub paths: Vec<String>,
-    /// Of what became of it, not of how.
+    /// Whether the outcome differs, and not only the sequence of events.
     pub fate: bool,
-    /// On both sides.
+    /// A description of what happened on each side.
     pub text: String,
 }
 
-/// Compares what followed from an incident. The same means:
+/// Compares the effects of an incident on both sides. They are the same if:
 ///
-/// * of every worker the same became: the same process, another one, none;
-/// * every worker saw the same, in the same order: started, asked to stop, ended;
-/// * and so did every two workers together whose order the tree gives ([`Shape::in_order`]).
+/// * every worker has the same outcome: the same process, a new one, or none;
+/// * every worker saw the same events in the same order: start, stop signal, exit;
+/// * so did every pair of workers that the tree orders ([`Shape::in_order`]).
 ///
-/// Of ends that follow from several incidents at once only the first holds: who hears of which first is chance. That a worker
-/// was asked to stop does not count where it is killed soon after and has written it down on one side only.
+/// If several processes are killed at once, only outcomes are compared, because the order in which the exits
+/// are noticed is random. A stop signal is ignored if the worker is killed soon after it and logged it on
+/// only one side.
 pub fn differences(shape: &Shape, incident: &Incident, native: &Trace, woodward: &Trace) -> Vec<Difference> {
     let workers: Vec<&str> = shape.workers().map(|worker| worker.path.as_str()).collect();
     let mut found = Vec::new();
@@ -47,7 +48,7 @@ pub fn differences(shape: &Shape, incident: &Incident, native: &Trace, woodward:
     for (n, a) in workers.iter().enumerate() {
         for b in workers[n..].iter().filter(|b| *b == a || shape.in_order(a, b)) {
             let (one, other) = (native.of(&[a, b], &unsure), woodward.of(&[a, b], &unsure));
-            // What one of two did otherwise is said of that one.
+            // Skip a pair if one of the two already has a difference of its own.
             let known = found.iter().any(|d| d.paths.iter().all(|path| path == a || path == b));
             if one != other && !known {
                 let paths =
@@ -60,18 +61,18 @@ pub fn differences(shape: &Shape, incident: &Incident, native: &Trace, woodward:
     found
 }
 
-/// Whether a deviation that the rendering names for this very tree, at this very place, says a difference:
+/// Returns whether a deviation that is reported for this tree explains a difference:
 ///
 /// | deviation | after | allows |
 /// |---|---|---|
-/// | `stop-takes-along` at P | a stop of P by hand | that who restarts with P is down, in the units only |
-/// | `stop-does-not-last` at the root | anything | that what was stopped by hand starts, in the units only |
-/// | `start-reaches-below` at the root | a start of a supervisor by hand | that what is below it starts, in the units only, or a failed temporary service, under woodward only |
-/// | `parking-restarts-the-group` at P | the end of P that parks it | that who restarts with P restarts |
-/// | `parking-is-no-end` at P | the end of P that parks it | that others go on, in the units only |
-/// | `parking-does-not-last` at P | anything | that P, or what is below it, starts, in the units only |
+/// | `stop-takes-along` at P | a manual stop of P | P's restart group is down, only as units |
+/// | `stop-does-not-last` at the root | anything | a manually stopped child starts, only as a unit |
+/// | `start-reaches-below` at the root | a manual start of a supervisor | its children start, only as units; or a failed temporary service starts, only under woodward |
+/// | `parking-restarts-the-group` at P | the exit that parks P | P's restart group restarts |
+/// | `parking-is-no-end` at P | the exit that parks P | other services keep running, only as units |
+/// | `parking-does-not-last` at P | anything | P or its descendants start, only as units |
 ///
-/// All others change nothing that these trees show.
+/// The other deviations have no visible effect on these trees.
 pub fn allows(
     deviates: &Deviates,
     shape: &Shape,

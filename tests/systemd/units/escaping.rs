@@ -1,5 +1,5 @@
-//! What is written is what arrives: random commands and environments go through unit files and a real systemd, and
-//! each process tells what it finds.
+//! Tests of escaping: random commands and environments go through unit files and a real systemd, and each
+//! process reports what it received.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -14,7 +14,7 @@ use super::bed::Bed;
 use super::{number, wait};
 use crate::support::random::Random;
 
-/// What systemd, or the shell in front, adds of its own.
+/// The variables that systemd or the wrapping shell adds.
 const SYSTEMDS: &[&str] = &[
     "PATH",
     "LANG",
@@ -111,7 +111,7 @@ fn text(random: &mut Random) -> String {
     }
 }
 
-/// Prints who it is into a file.
+/// Returns a command with random arguments that writes its own command line and environment to `file`.
 fn told(program: &str, file: &str, random: &mut Random) -> Vec<String> {
     let script = format!("cat /proc/$$/cmdline /proof/between /proc/$$/environ > /proof/told/{file}");
     let fixed = [program, "-c", &script, "sh"].map(str::to_owned);
@@ -128,7 +128,7 @@ fn environment(random: &mut Random) -> Vec<(String, String)> {
     all.into_iter().collect()
 }
 
-/// A program of any name: the shell.
+/// Returns a path to the shell, often through a link with a random name.
 fn program(bin: &Path, n: u64, random: &mut Random) -> String {
     if random.chance(70) {
         return random.pick(&["/bin/sh", "sh", "dash"]).to_owned();
@@ -142,7 +142,7 @@ fn program(bin: &Path, n: u64, random: &mut Random) -> String {
 struct Case {
     id: String,
     plan: WorkerPlan,
-    /// By file: what is to be told.
+    /// The command line that each output file must contain.
     told: Vec<(String, Vec<String>)>,
 }
 
@@ -197,7 +197,7 @@ fn zero_separated(bytes: &[u8]) -> Vec<String> {
     bytes.split(|byte| *byte == 0).map(|word| String::from_utf8(word.to_vec()).expect("UTF-8")).collect()
 }
 
-/// What is different; nothing if all has arrived.
+/// Describes how a process's report differs from what was configured, or returns `None` if it matches.
 fn difference(case: &Case, command: &[String], bytes: &[u8]) -> Option<String> {
     let between = b"\0--between--\0";
     let Some(at) = bytes.windows(between.len()).position(|window| window == between) else {

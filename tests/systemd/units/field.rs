@@ -1,4 +1,5 @@
-//! Many trees side by side, each on both sides, led through their incidents in step.
+//! Drives the differential test: runs many trees at once on both sides, and applies their incidents in
+//! lockstep.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -17,67 +18,67 @@ use super::trace::{Reader, line};
 use crate::support::random::Random;
 use crate::support::wait;
 
-/// Between two looks.
+/// The time between two polls.
 const PAUSE: Duration = Duration::from_millis(30);
-/// So many looks in a row that show the same, with nothing going on.
+/// The number of consecutive identical idle polls after which a tree counts as settled.
 const AGREE: u32 = 6;
 
-/// A tree to be compared.
+/// A tree to compare.
 pub struct Case {
-    /// The tree's own.
+    /// The tree's id.
     pub id: String,
-    /// Its text with [`RUN`] in it.
+    /// The tree file's text, with [`RUN`] as a placeholder.
     pub text: String,
-    /// How many incidents.
+    /// The number of incidents to apply.
     pub incidents: usize,
     pub random: Random,
 }
 
-/// What came of a case.
+/// The result of one case.
 #[derive(Debug, Default)]
 pub struct Verdict {
     pub id: String,
-    /// Incidents after which both sides were the same.
+    /// The number of incidents after which both sides were the same.
     pub same: usize,
-    /// Differences by the name of the deviation that allows them.
+    /// The number of allowed differences, by the name of the deviation.
     pub deviations: BTreeMap<&'static str, usize>,
-    /// What nothing allows; empty: none.
+    /// A report of the differences that no deviation allows, or empty if there are none.
     pub wrong: String,
 }
 
-/// The units first.
+/// The two sides, the native units first.
 type Sides = [Box<dyn Side>; 2];
 
 struct Subject {
     case: Case,
-    /// The tree for each side.
+    /// The tree file's text for each side.
     texts: [String; 2],
-    /// Names and texts.
+    /// The names and texts of the units.
     units: Vec<(String, String)>,
     shape: Shape,
     deviates: Vec<Deviates>,
     story: Story,
     native: Reader,
     woodward: Reader,
-    /// Incidents and what followed, for people.
+    /// A log of the incidents and their effects, for the failure report.
     told: String,
     verdict: Verdict,
-    /// A deviation has brought the sides into different states; a stop of the whole tree ends that.
+    /// Whether a deviation has left the sides in different states. Stopping the whole tree resets this.
     apart: bool,
-    /// Something was wrong.
+    /// Whether the comparison has failed.
     over: bool,
 }
 
-/// Who woodward is compared with.
+/// What woodward is compared with.
 #[derive(Clone, Copy, Debug)]
 pub enum Against {
-    /// The units of the same tree, each changed by this: name and text.
+    /// The units of the same tree. The function receives each unit's name and text, and may modify the text.
     Units(fn(&str, String) -> String),
-    /// Another woodward.
+    /// A second instance of woodward.
     Itself,
 }
 
-/// Leads these through their incidents.
+/// Runs the cases through their incidents, and returns a verdict for each.
 pub fn run(bed: &mut Bed, cases: Vec<Case>, against: Against) -> Vec<Verdict> {
     let mut subjects: Vec<Subject> = cases.into_iter().map(|case| Subject::new(bed, case)).collect();
     let ids: Vec<String> = subjects.iter().map(|s| s.case.id.clone()).collect();
@@ -111,7 +112,7 @@ pub fn run(bed: &mut Bed, cases: Vec<Case>, against: Against) -> Vec<Verdict> {
     subjects.into_iter().map(|s| s.verdict).collect()
 }
 
-/// One incident for each tree that has one, rest, and the comparison.
+/// Applies one incident to each tree that has one, waits until both sides settle, and compares them.
 fn step(bed: &mut Bed, sides: &Sides, subjects: &mut [Subject], incidents: Vec<Option<Incident>>) {
     let mut kill = String::new();
     for (subject, incident) in subjects.iter().zip(&incidents) {
@@ -149,7 +150,8 @@ fn step(bed: &mut Bed, sides: &Sides, subjects: &mut [Subject], incidents: Vec<O
     }
 }
 
-/// Waits until all that had an incident are at rest. Says of each that is not what goes on.
+/// Waits until every tree with an incident has settled. Returns the current activity of each one that has
+/// not.
 fn rest(
     bed: &mut Bed,
     sides: &Sides,
@@ -221,7 +223,8 @@ impl Subject {
         })
     }
 
-    /// What is seen of it, if nothing goes on and each side knows whose process lives; else what goes on.
+    /// Returns a snapshot of the tree if both sides are idle and agree with the live processes. Otherwise
+    /// returns what is still going on.
     fn state(&self, looks: &[Look; 2]) -> Result<String, String> {
         let mut state = String::new();
         for (look, (reader, name)) in
@@ -255,7 +258,7 @@ impl Subject {
         let mut found = differences(&self.shape, incident, &native, &woodward);
         let at_root = matches!(incident, Incident::Stop(path) if *path == self.case.id);
         if self.apart {
-            // Other processes live: what counts is that they come to be the same again.
+            // The sides have diverged, so only check that stopping the whole tree makes them the same again.
             found.retain(|difference| at_root && difference.fate);
         }
         let mut wrong: Vec<String> = restless.map(|why| format!("no rest: {why}")).into_iter().collect();
@@ -279,7 +282,7 @@ impl Subject {
         }
     }
 
-    /// The tree and what is said of its units.
+    /// Returns the tree file and its deviations, for the failure report.
     fn about(&self) -> String {
         let mut text = self.case.text.clone();
         for Deviates { deviation, path, text: means } in &self.deviates {

@@ -1,4 +1,4 @@
-//! What is done to a tree, on both sides alike.
+//! The incidents that are applied to a tree on both sides.
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Display};
@@ -7,20 +7,20 @@ use super::shape::{Shape, is_within};
 use super::trace::Alive;
 use crate::support::random::Random;
 
-/// One thing, after which both sides come to rest.
+/// One action on a tree, after which both sides must settle.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Incident {
     /// The whole tree starts.
     Begin,
-    /// These processes end at the same time.
+    /// These processes exit at the same time.
     End(How, Vec<String>),
-    /// By hand: a worker, a subtree, the tree.
+    /// A manual stop of a worker, a subtree or the tree.
     Stop(String),
-    /// By hand, what was stopped by hand or has given up.
+    /// A manual start of something that was stopped manually or has given up.
     Start(String),
 }
 
-/// How a process ends.
+/// How a process exits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum How {
     Killed,
@@ -31,7 +31,7 @@ pub enum How {
 }
 
 impl How {
-    /// What the process is sent.
+    /// Returns the signal that makes the test service exit in this way.
     pub fn signal(self) -> &'static str {
         match self {
             How::Killed => "KILL",
@@ -41,29 +41,29 @@ impl How {
     }
 }
 
-/// What was done to a tree so far, as far as it matters for what is done next.
+/// The part of a tree's incident history that determines the next incident.
 #[derive(Clone, Debug, Default)]
 pub struct Story {
-    /// Stopped by hand and not started again.
+    /// The paths that were stopped manually and not started again.
     stopped: BTreeSet<String>,
-    /// Who ended last.
+    /// The worker that exited last.
     last: Option<String>,
-    /// Nothing but an end and a new beginning of the whole tree makes it clear again how often who was restarted.
+    /// Whether the restart counts may differ between the sides. Only a restart of the whole tree resets them.
     blurred: bool,
 }
 
 impl Story {
-    /// Whether a child, or what it is below, was stopped by hand and not started since.
+    /// Returns whether a child or one of its ancestors was stopped manually and not started since.
     pub fn is_stopped(&self, path: &str) -> bool {
         self.stopped.iter().any(|top| is_within(path, top))
     }
 
-    /// The sides are in different states: nothing but a new beginning makes them the same.
+    /// Records that the sides are in different states, so that the tree must be restarted.
     pub fn blur(&mut self) {
         self.blurred = true;
     }
 
-    /// Something that can be done to a tree in which these live.
+    /// Chooses a random incident that is possible with the processes in `alive`.
     pub fn next(&mut self, shape: &Shape, alive: &Alive, random: &mut Random) -> Incident {
         let root = shape.id.clone();
         let living: Vec<String> =
@@ -71,7 +71,7 @@ impl Story {
         if living.is_empty() || self.stopped.contains(&root) {
             return self.start(root);
         }
-        // The eldest first: woodward lets a child wait for what it is after, a unit is started without.
+        // Start the earliest first: woodward makes a child wait for its dependencies, but systemd does not.
         if let Some(top) =
             shape.nodes.iter().map(|node| node.path.clone()).find(|path| self.stopped.contains(path))
             && (self.blurred || random.chance(50))
@@ -103,7 +103,7 @@ impl Story {
         }
     }
 
-    /// So few that no supervisor gives up, in whatever order it hears of them.
+    /// Kills several workers at once, but so few that no supervisor gives up in any order of the exits.
     fn several(&mut self, shape: &Shape, living: &[String], random: &mut Random) -> Incident {
         let mut victims: Vec<String> = Vec::new();
         for path in living.iter().filter(|path| !shape.node(path).limit && random.chance(60)) {
@@ -136,12 +136,12 @@ impl Story {
 }
 
 impl Incident {
-    /// It is one event for the tree: what follows from it has one order.
+    /// Returns whether the incident is a single event, so that its effects have a defined order.
     pub fn is_one(&self) -> bool {
         !matches!(self, Incident::End(_, victims) if victims.len() > 1)
     }
 
-    /// Who ends by it.
+    /// Returns the workers that the incident makes exit.
     pub fn victims(&self) -> &[String] {
         match self {
             Incident::End(_, victims) => victims,

@@ -1,5 +1,5 @@
-//! The differential test: the same trees with the same incidents under woodward and as native units of a real systemd,
-//! compared by what the processes saw.
+//! The differential test: runs the same trees with the same incidents under woodward and as native units on a
+//! real systemd, and compares what the processes observed.
 //!
 //! ```text
 //! tree ─┬─ woodward run ──── processes ── log ─┐
@@ -40,7 +40,7 @@ fn wait(what: &str, condition: impl FnMut() -> bool) {
     crate::support::wait::Deadline::long().until(what, condition);
 }
 
-/// The plan of a tree of this text.
+/// Loads a tree from text.
 fn plan(id: &str, text: &str) -> Plan {
     let dir = tempfile::tempdir().expect("a temporary directory can be made");
     let file = dir.path().join(format!("{id}.toml"));
@@ -82,7 +82,7 @@ fn number(variable: &str, default: u64) -> u64 {
     std::env::var(variable).map_or(default, |text| text.parse().expect("a number"))
 }
 
-/// Fails with what is wrong; says what was compared.
+/// Prints how much was compared, and fails if any tree behaved differently.
 fn check(verdicts: &[Verdict]) {
     let same: usize = verdicts.iter().map(|v| v.same).sum();
     let wrong: Vec<&Verdict> = verdicts.iter().filter(|v| !v.wrong.is_empty()).collect();
@@ -91,7 +91,7 @@ fn check(verdicts: &[Verdict]) {
     assert!(wrong.is_empty(), "\n{}", texts.join("\n"));
 }
 
-/// So many random trees from this seed on, a few dozen at a time.
+/// Compares `count` random trees, beginning at `seed`, in batches of 24.
 fn random_trees(seed: u64, count: u64, against: Against) -> Vec<Verdict> {
     let mut bed = Bed::up();
     let all: Vec<u64> = (seed..seed + count).collect();
@@ -110,7 +110,7 @@ fn random_trees_do_the_same_as_units() {
     check(&random_trees(seed, count, Against::Units(|_, text| text)));
 }
 
-/// Each tree of `supervisors/` several times, with other incidents each time.
+/// Runs each tree in `supervisors/` several times, with different incidents each time.
 #[test]
 fn the_trees_of_this_repository_do_the_same_as_units() {
     let mut bed = Bed::up();

@@ -1,4 +1,4 @@
-//! Every kind of line about a process, looked at from inside the process, on a real systemd. One boot for all.
+//! Checks every kind of process setting from inside the process, on one boot of a real systemd.
 
 use std::fs;
 use std::process::Command;
@@ -156,7 +156,7 @@ command = ["sh", "-c", "sleep infinity; :", "sh", "--id=${arg.id}"]
 before_start = ["sh", "-c", "echo \"$1\" > /proof/pool", "sh", "${arg.id}"]
 "#;
 
-/// What is done, and what is seen then.
+/// Scripts to run, each with its expected output.
 const LOOKS: &[(&str, &str)] = &[
     (
         "grep -E '^(Uid|Gid|Groups|Umask)' /proc/$(pid who)/status | tr -s '\\t \\n' ' '",
@@ -242,15 +242,15 @@ const LOOKS: &[(&str, &str)] = &[
     ("systemctl start \"p-pool-w@$(systemd-escape \"a b/c's\").service\"; cat /proof/pool", "a b/c's"),
 ];
 
-/// How `command_on_restart` goes, in this order.
+/// The steps of the `command_on_restart` test, in order, each with the starts recorded so far.
 const AGAIN: &[(&str, &str)] = &[
     ("true", "first"),
-    // A crash; a crash of a sibling of its group; a stop and a start by hand; a new incarnation of its supervisor.
+    // A crash, a sibling's crash, a manual stop and start, and a restart of its supervisor.
     ("kill -KILL $(pid again-w)", "first again"),
     ("kill -KILL $(pid again-sibling)", "first again again"),
     ("systemctl stop p-again-w; systemctl start p-again-w", "first again again again"),
     ("systemctl restart p-again", "first again again again again"),
-    // Another run of the tree.
+    // A new run of the tree uses the first command again.
     ("systemctl stop p; systemctl start p", "first again again again again first"),
 ];
 
@@ -287,7 +287,7 @@ fn what_a_tree_says_of_a_process_is_what_the_process_finds() {
     assert!(verify.status.success(), "{output}");
     bed.sh("pid() { systemctl show -P MainPID p-$1; }");
     bed.sh("systemctl start p");
-    // What is looked at below has been written, and who has to hear a signal hears it.
+    // Wait until the files checked below are written and all signal handlers are installed.
     let up = "[ \"$(cat /proof/again)\" = first ] && [ -s /proof/mine/can ] && [ -s /proof/socket ] && \
               [ $(cat /proof/some.log /proof/logs/own.log | wc -l) = 4 ] && [ $(ls /proof | grep -c ^up-) = 4 ] && \
               ! systemctl list-jobs --no-legend | grep -qv '^No jobs'";

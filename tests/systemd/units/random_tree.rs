@@ -1,19 +1,19 @@
-//! Trees at random: every way in which a tree can say who starts, stops and restarts with whom, and nothing else.
+//! Generates random trees that vary only in how their children start, stop and restart together.
 
 use std::fmt::Write as _;
 
 use crate::support::random::Random;
 
-/// Where a service's command line has the directory of its tree: each side has one of its own.
+/// The placeholder for the tree's working directory in a service's command. Each side has its own directory.
 pub const RUN: &str = "@RUN@";
 
-/// The command of a service.
+/// Returns the `command` line of a test service. `how` selects a special behaviour.
 pub fn command(how: &str) -> String {
     let how = if how.is_empty() { String::new() } else { format!(", {how:?}") };
     format!("command = [\"/opt/proof/worker\", \"{RUN}\", \"${{path}}\"{how}]\n")
 }
 
-/// A tree of one to three levels with two to seven services.
+/// Returns a random tree of one to three levels with two to seven services.
 pub fn tree(id: &str, random: &mut Random) -> String {
     let mut text = format!("id = {id:?}\nsemantics = \"otp\"\n");
     let services = 2 + random.below(6);
@@ -21,7 +21,8 @@ pub fn tree(id: &str, random: &mut Random) -> String {
     text
 }
 
-/// The keys of a supervisor and its children. `table` is the name of its own table of TOML, empty at the root.
+/// Writes the keys of a supervisor and its children. `table` is the name of its TOML table, which is empty
+/// for the root.
 fn supervisor(text: &mut String, table: &str, services: usize, random: &mut Random) {
     let levels = table.matches("child").count();
     let word = |random: &mut Random, likely: &str, others: &[&str], percent: u64| {
@@ -77,7 +78,7 @@ fn worker(text: &mut String, oneshot: bool, random: &mut Random) {
         text.push_str(&command("once"));
         return;
     }
-    // Whoever is asked to stop must have the time to write that down.
+    // A service that receives the stop signal needs enough time to log it.
     let (how, shutdown) = match random.below(100) {
         n if n < 10 => ("", "shutdown = \"brutal_kill\"\n"),
         n if n < 20 => ("hang", "shutdown = \"2s\"\n"),

@@ -1,5 +1,5 @@
-//! `woodward ready` under a real systemd: conditions behind the start and around the command, no line lost, health by the
-//! watchdog.
+//! Tests of `woodward ready` under a real systemd: probes after the start and around the command, lossless
+//! output, and health checks through the watchdog.
 
 use std::os::unix::net::UnixDatagram;
 use std::process::{Command, Stdio};
@@ -8,8 +8,9 @@ use super::bed::Bed;
 use crate::support::bed::program;
 use crate::support::wait;
 
-/// A program for the tests: `serve PORT` listens until SIGUSR1, and after SIGTERM goes on for a while without;
-/// `crash` and `stop` write three thousand lines and end, the first when /run/crash is there.
+/// The test service. `serve PORT` listens until SIGUSR1; after SIGTERM it closes its socket and exits a
+/// little later. `crash` and `stop` write 3000 lines and exit, once /run/crash exists and on SIGTERM
+/// respectively.
 const PROGRAM: &str = r#"
 import os, signal, socket, sys, time
 def lines():
@@ -43,7 +44,7 @@ while True: time.sleep(60)
 struct Units(Bed);
 
 impl Units {
-    /// A systemd with units of these names and `[Service]` lines.
+    /// Boots a systemd with units given as names and `[Service]` lines.
     fn up(units: &[(&str, &str)]) -> Units {
         let mut bed = Bed::up();
         std::fs::write(bed.path().join("program.py"), PROGRAM).expect("written");
@@ -64,7 +65,7 @@ impl Units {
         self.sh(&format!("systemctl show -P {property} {unit}"))
     }
 
-    /// What was said of it, that too which journald has not read yet.
+    /// Returns a unit's journal, after waiting for journald to catch up.
     fn journal(&mut self, unit: &str) -> String {
         self.sh(&format!("journalctl --sync; journalctl -u {unit} -o cat --no-pager"))
     }
@@ -76,7 +77,7 @@ impl Units {
         }
     }
 
-    /// The condition of a unit, which is still being started, holds only after this.
+    /// Starts a unit and checks that it becomes ready only after `cause` has run.
     fn ready_after(&mut self, unit: &str, cause: &str) {
         self.sh(&format!("systemctl start --no-block {unit}"));
         self.wait(&format!("[ $(systemctl show -P MainPID {unit}) != 0 ]"));
@@ -85,7 +86,7 @@ impl Units {
         self.wait(&format!("systemctl -q is-active {unit}"));
     }
 
-    /// Waits until a unit has another main process and is up.
+    /// Waits until a unit is active with a main process other than `main`.
     fn wait_for_another(&mut self, unit: &str, main: &str) {
         self.wait(&format!(
             "systemctl -q is-active {unit} && [ $(systemctl show -P MainPID {unit}) != {main} ]"
@@ -112,7 +113,7 @@ fn readiness_that_systemd_lacks() {
         ("fd", &around("--fd=7", "echo up >&7")),
         ("file", &around("--file=/run/old", "echo x > /run/old")),
         ("port", &around("--tcp=127.0.0.1:4002", "python3 /proof/program.py serve 4002 & true")),
-        // Ends when there has been an answer.
+        // This service exits once the first probe has failed.
         (
             "ended",
             "Type=exec\nExecStart=sh -c 'until systemctl show -P StatusText ended | grep -q refused; do sleep 0.1; done; exit 3'\n\
@@ -126,7 +127,7 @@ fn readiness_that_systemd_lacks() {
         bed.ready_after(unit, &format!("touch /run/go-{unit}"));
         assert_eq!(bed.show("StatusText", unit), "", "{unit} is not waited for any more");
     }
-    // The command is the main process itself.
+    // The wrapped command is itself the main process.
     let main = bed.show("MainPID", "log");
     bed.wait(&format!("[ $(cat /proc/{main}/comm) = sleep ]"));
 
@@ -150,7 +151,7 @@ fn no_line_is_lost_on_its_way_through_woodward_ready() {
     };
     let talks = "Type=notify\nRestart=always\nRestartSec=0\nExecStart=READY --log=up -- sh -c 'while echo up; do sleep 0.05; done'";
     let mut bed = Units::up(&[
-        // With `mixed` systemd kills at once what a crash leaves, and the last words arrive only if they are read in time.
+        // With `mixed`, systemd kills the forwarder right after a crash, and the last lines could be lost.
         ("crash", &unit("crash", "KillMode=control-group")),
         ("stop", &unit("stop", "")),
         ("group", &unit("stop", "KillMode=control-group")),
@@ -167,14 +168,14 @@ fn no_line_is_lost_on_its_way_through_woodward_ready() {
     }
     assert_eq!(bed.show("Result", "crash"), "signal", "its end is its own");
     assert_eq!(bed.show("Result", "stop"), "success");
-    // Priority and sender are those that the journal would have seen.
+    // The journal records the same priority and PID as it would without the wrapper.
     let first = bed.sh("journalctl -u stop -o json --no-pager PRIORITY=3");
     assert!(
         first.contains("\"MESSAGE\":\"up\"") && first.contains(&format!("\"_PID\":\"{main}\"")),
         "{first}"
     );
 
-    // Without the process that passes it on, a service ends at its next line, and begins anew.
+    // If the forwarding process dies, the service exits at its next line and is restarted.
     let main = bed.show("MainPID", "talks");
     bed.sh("kill -KILL $(pgrep -fo '^/usr/bin/woodward ready --log=up -- sh')");
     bed.wait_for_another("talks", &main);
@@ -215,24 +216,24 @@ fn what_hangs_is_ended_by_the_watchdog() {
 
     bed.wait("[ $(systemctl show -P Result silent) = watchdog ]");
 
-    // One that shuts down owes nobody an answer.
+    // A service that is shutting down is not health-checked.
     bed.sh("systemctl stop stops");
     assert_eq!(bed.show("Result", "stops"), "success");
 
-    // Nor does one that relies on what is down: it is judged when that is up again.
+    // Checks are paused while a service that it relies on is down, and resume afterwards.
     let main = bed.show("MainPID", "relies");
     bed.sh(&format!("systemctl stop other; kill -USR1 {main}"));
     bed.wait(
         "[ \"$(systemctl show -P StatusText relies)\" = 'health checks are paused while a dependency is not up' ]",
     );
     assert_eq!(bed.show("MainPID", "relies"), main);
-    // systemd is told all the while that somebody watches.
+    // The watchdog is still fed while the checks are paused.
     let told = bed.show("WatchdogTimestampMonotonic", "relies");
     bed.wait(&format!("[ $(systemctl show -P WatchdogTimestampMonotonic relies) != {told} ]"));
     bed.sh("systemctl start other");
     bed.wait_for_another("relies", &main);
 
-    // If nobody asks any more, systemd acts by itself.
+    // If the checking process dies, systemd's watchdog fires by itself.
     let main = bed.show("MainPID", "alone");
     bed.sh("kill -KILL $(pgrep -fo '^/usr/bin/woodward ready --tcp=127.0.0.1:4004')");
     bed.wait_for_another("alone", &main);
@@ -259,7 +260,7 @@ fn no_secret_of_a_condition_is_in_the_text_of_status() {
                 break status.to_owned();
             }
         };
-        // With its main process it ends, too.
+        // `woodward ready` exits when the main process does.
         main.kill().and_then(|()| main.wait()).expect("it has lived");
         ready.wait().expect("it has ended");
         assert!(text.starts_with(expected), "{text}");

@@ -1,29 +1,29 @@
-//! What the comparison has to know of a tree: who is below whom, and whose events are in order.
+//! The structure of a tree as the comparison needs it: its hierarchy, and which workers' events are ordered.
 
 use std::time::Duration;
 
 use woodward::tree::Plan;
 use woodward_engine::spec::{Child, Children, Kind, Order, Restart, Shutdown, Strategy, Supervisor};
 
-/// A child and where it stands.
+/// A supervisor or worker in the tree.
 #[derive(Clone, Debug)]
 pub struct Node {
     pub path: String,
     pub worker: bool,
     pub restart: Restart,
-    /// Of a supervisor.
+    /// The strategy of a supervisor. Like `order` and `intensity`, it has no meaning for a worker.
     pub strategy: Strategy,
     pub order: Order,
     pub intensity: u32,
-    /// It has an account of restarts of its own.
+    /// Whether the worker has its own restart limit.
     pub limit: bool,
-    /// It is killed so soon after it was asked to stop that on a busy machine it may not have written that down.
+    /// Whether the stop timeout is so short that, on a busy machine, the worker may not log its stop signal.
     pub hurried: bool,
-    /// Ids of the siblings that it is `after`.
+    /// The ids of the siblings in its `after` list.
     after: Vec<String>,
 }
 
-/// A tree, parents before children, in start order.
+/// A tree's nodes in start order, parents before children.
 #[derive(Clone, Debug)]
 pub struct Shape {
     pub id: String,
@@ -91,7 +91,7 @@ impl Shape {
         self.nodes.iter().filter(|node| node.worker)
     }
 
-    /// Whether the tree says which of two workers comes first when both start or stop.
+    /// Returns whether the tree determines which of two workers starts or stops first.
     pub fn in_order(&self, a: &str, b: &str) -> bool {
         let (mut at, mut rest_a, mut rest_b) = (self.id.clone(), ids(a), ids(b));
         loop {
@@ -106,7 +106,7 @@ impl Shape {
         }
     }
 
-    /// The siblings that restart when a child crashes.
+    /// Returns the siblings that restart when a child crashes.
     pub fn goes_along(&self, path: &str) -> Vec<String> {
         let Some((parent, id)) = path.rsplit_once('/') else { return Vec::new() };
         if self.node(path).restart == Restart::Temporary {
@@ -128,7 +128,7 @@ impl Shape {
         siblings.into_iter().filter(goes).map(|sibling| format!("{parent}/{sibling}")).collect()
     }
 
-    /// Whether a child is `after` a sibling, perhaps by way of others.
+    /// Returns whether a child depends on a sibling through `after`, directly or indirectly.
     fn relies(&self, parent: &str, child: &str, on: &str) -> bool {
         let after = &self.node(&format!("{parent}/{child}")).after;
         after.iter().any(|elder| elder == on || self.relies(parent, elder, on))
@@ -139,7 +139,7 @@ fn ids(path: &str) -> impl Iterator<Item = &str> {
     path.split('/').skip(1)
 }
 
-/// Whether a path is this one or below it.
+/// Returns whether `path` is `top` or below it.
 pub fn is_within(path: &str, top: &str) -> bool {
     path.strip_prefix(top).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }

@@ -1,10 +1,10 @@
-//! `woodward shutdown` of a woodward that is a unit with `Restart=`: it stays down until somebody starts it.
+//! Tests that `woodward shutdown` keeps a unit with `Restart=` down until it is started manually.
 
 use std::fs;
 
 use crate::systemd::Systemd;
 
-/// Two that write when they are asked to stop.
+/// Returns a tree with two services that exit on SIGTERM.
 fn two() -> String {
     let child = |id: &str| {
         format!(
@@ -14,7 +14,7 @@ fn two() -> String {
     format!("id = \"t\"\n{}{}", child("a"), child("b"))
 }
 
-/// A systemd with a unit that a person wrote: these lines beside `Restart=always`, nothing of how it is stopped.
+/// Starts a manually written unit with `Restart=always`, these lines, and no other stop settings.
 fn written_by_hand(lines: &str) -> Systemd {
     let bed = Systemd::with(&two(), |_, units| {
         let unit = format!("[Service]\nRestart=always\n{lines}\n");
@@ -40,7 +40,7 @@ fn after_a_shutdown_the_unit_is_down_until_somebody_starts_it() {
     assert!(!bed.holds("pgrep -x woodward"));
     bed.sh("systemctl start woodward");
     bed.wait("woodward is-up");
-    // Nobody has to wait for it.
+    // This also holds if the client does not wait.
     bed.sh("woodward shutdown --no-wait");
     bed.wait("[ $(systemctl show -P ActiveState woodward) = inactive ]");
     assert_eq!(bed.property("NRestarts"), "0");
@@ -97,7 +97,7 @@ fn a_daemon_that_systemd_would_start_again_against_its_will_is_not_shut_down() {
     assert!(told.contains("cannot shut down: systemd would restart site.service"), "{told}");
     assert!(told.ends_with("hint: systemctl stop site.service\nexit 77"), "{told}");
     assert!(bed.holds(&format!("{own} woodward is-up")), "nothing was stopped");
-    // Root may do what the daemon may not.
+    // A root client can stop the unit, although the daemon cannot.
     let told = bed.sh(&format!("{own} woodward shutdown && {DOWN}"));
     assert!(
         told.ends_with("site.service: stopped; start it again with systemctl start site.service"),

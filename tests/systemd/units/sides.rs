@@ -1,4 +1,5 @@
-//! The two sides: each runs the same trees by its own lights, is asked for the same things, and says when it is at rest.
+//! The two sides of the differential test. Each runs the same trees, receives the same commands and reports
+//! when it is idle.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -11,38 +12,38 @@ use woodward::units::names;
 
 use super::bed::Bed;
 
-/// What a person asks for by hand.
+/// A manual command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wish {
     Start,
     Stop,
 }
 
-/// A look at a side.
+/// A snapshot of one side.
 #[derive(Debug, Default, PartialEq)]
 pub struct Look {
-    /// Ids of the trees in which something is going on.
+    /// The ids of the trees with a start, stop or backoff in progress.
     pub busy: BTreeSet<String>,
-    /// What each worker is, in the side's own words; and whether that means that its process runs.
+    /// Each worker's state in this side's terms, and whether that state means that its process is running.
     pub workers: BTreeMap<String, (String, bool)>,
 }
 
 pub trait Side {
-    /// Asks for the same of all of them, at the same time.
+    /// Sends the command for all paths without waiting for the results.
     fn ask(&self, bed: &mut Bed, wish: Wish, paths: &[String]);
     fn look(&self, bed: &mut Bed) -> Look;
-    /// Ends everything.
+    /// Shuts everything down.
     fn down(&self, bed: &mut Bed);
 }
 
-/// All trees under one `woodward run`.
+/// The side that runs all trees under one `woodward run`.
 pub struct Woodward {
     name: &'static str,
     socket: PathBuf,
 }
 
 impl Woodward {
-    /// Under this name; ids and texts of the trees.
+    /// Starts woodward as the unit `name`, with trees given as id and text.
     pub fn up(bed: &mut Bed, name: &'static str, files: &[(String, String)]) -> Woodward {
         let dir = bed.path().join(name);
         fs::create_dir_all(&dir).expect("a directory can be made");
@@ -109,15 +110,15 @@ impl Side for Woodward {
     }
 }
 
-/// All trees as native units of one systemd.
+/// The side that runs all trees as native units of one systemd.
 pub struct Native {
     ids: Vec<String>,
-    /// Path of a worker by the name of its unit.
+    /// The path of each worker, by unit name.
     units: BTreeMap<String, String>,
 }
 
 impl Native {
-    /// Units by name; ids of the trees; paths of all workers.
+    /// Installs the units and starts the trees `ids`. `workers` holds the paths of all workers.
     pub fn up(bed: &mut Bed, units: &[(String, String)], ids: &[String], workers: &[String]) -> Native {
         bed.load(units);
         let unit = |path: &String| (format!("{}.service", names::stem("", path)), path.clone());
@@ -159,7 +160,7 @@ impl Side for Native {
         let (jobs, units) = text.split_once("units").expect("two lists");
         let mut look = Look::default();
         look.busy.extend(jobs.lines().filter_map(|job| self.tree_of(job.split_whitespace().nth(1)?)));
-        // A unit that is not loaded runs nothing.
+        // A unit that is not loaded has no process.
         look.workers.extend(self.units.values().map(|path| (path.clone(), ("unloaded".to_owned(), false))));
         for unit in units.lines() {
             let mut words = unit.split_whitespace();

@@ -1,5 +1,4 @@
-//! A tree as it is written, with the services of this test in place of its own: everything that supervision knows of it
-//! and nothing else.
+//! Rewrites a tree with test services in place of its own, keeping only its supervision settings.
 
 use std::fmt::Write as _;
 
@@ -10,7 +9,7 @@ use woodward_engine::spec::{
 
 use super::random_tree::command;
 
-/// The text of such a tree.
+/// Returns the text of the rewritten tree.
 pub fn text(tree: &Tree, id: &str) -> String {
     let mut text = format!("id = {id:?}\n");
     supervisor(&mut text, &tree.root, "child");
@@ -30,7 +29,7 @@ fn supervisor(text: &mut String, of: &Supervisor, table: &str) {
     key(text, "strategy", format!("{strategy:?}"));
     key(text, "order", if of.order == Order::Listed { "\"listed\"" } else { "\"dependencies\"" });
     key(text, "intensity", of.intensity);
-    // On a slow machine a shorter one would be over between two incidents, for one side perhaps before the other.
+    // On a slow machine, a shorter period could expire between two incidents on only one side.
     key(text, "period", "\"1h\"");
     key(text, "initial_start", if of.initial_start == InitialStart::Fail { "\"fail\"" } else { "\"retry\"" });
     let auto_shutdown = match of.auto_shutdown {
@@ -43,7 +42,7 @@ fn supervisor(text: &mut String, of: &Supervisor, table: &str) {
         key(text, "exhausted", "\"park\"");
     }
     if let Children::List(children) = &of.children {
-        // Below a template nothing runs until somebody asks for it.
+        // Skip pools, in which nothing runs until an instance is requested.
         let runs = |of: &&Child| !matches!(&of.kind, Kind::Supervisor(below) if matches!(below.children, Children::Template(_)));
         children.iter().filter(runs).for_each(|of| child(text, of, table));
     }
@@ -67,7 +66,7 @@ fn child(text: &mut String, of: &Child, table: &str) {
     let shutdown = match of.shutdown {
         Shutdown::BrutalKill => "\"brutal_kill\"",
         Shutdown::Infinity => "\"infinity\"",
-        // Nobody hangs.
+        // No test service hangs, so the timeout can be long.
         Shutdown::Time(_) => "\"5m\"",
     };
     key(text, "shutdown", shutdown);
@@ -81,7 +80,7 @@ fn child(text: &mut String, of: &Child, table: &str) {
                 text.push_str(&command(""));
                 key(text, "ready", "{ notify = true }");
             }
-            // Delays would only cost time: what waits for what is the same without.
+            // A backoff would only slow the test down, and does not affect ordering.
             key(text, "backoff", "false");
             if let Some(limit) = &worker.limit {
                 let exhausted = if limit.exhausted == Exhausted::Park { "park" } else { "escalate" };

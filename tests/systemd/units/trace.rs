@@ -1,4 +1,4 @@
-//! What the processes of a tree saw: `worker.c` writes it, this reads it.
+//! Reads the log in which the test services (`worker.c`) record what happened to them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display};
@@ -7,31 +7,31 @@ use std::path::Path;
 
 use nix::fcntl::{FcntlArg, fcntl};
 
-/// Something that happened to a service.
+/// The kind of an event in a service's life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum What {
-    /// Its process ended, however.
+    /// The process exited, for any reason.
     End,
     Start,
-    /// A second process of it while the first still lived.
+    /// A second process started while the first was still alive.
     Twice,
-    /// It was started and failed.
+    /// The process started and failed.
     Refuse,
-    /// It was asked to stop.
+    /// The process received the stop signal.
     Term,
 }
 
-/// An event of a service.
+/// An event in one service's life.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Event {
     pub what: What,
     pub path: String,
 }
 
-/// Who lives, with the number of the process.
+/// The PID of each live service, by path.
 pub type Alive = BTreeMap<String, i32>;
 
-/// What happened from one rest to the next, and who lived before and after.
+/// The events between two settled states, and the live services before and after.
 #[derive(Clone, Debug, Default)]
 pub struct Trace {
     pub before: Alive,
@@ -39,14 +39,14 @@ pub struct Trace {
     pub after: Alive,
 }
 
-/// What became of a service.
+/// The outcome for a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// The same process runs.
+    /// The same process is running.
     Kept,
-    /// Another process runs.
+    /// A new process is running.
     New,
-    /// None runs.
+    /// No process is running.
     Gone,
 }
 
@@ -63,13 +63,13 @@ impl Trace {
         self.count(What::Start, path) > 0
     }
 
-    /// How often this happened to a service.
+    /// Returns how often an event happened to a service.
     pub fn count(&self, what: What, path: &str) -> usize {
         self.events.iter().filter(|event| event.what == what && event.path == path).count()
     }
 
-    /// What happened to these, in order; ends with nothing between them have no order. Without the stops that those of
-    /// `unsure` were asked for.
+    /// Returns the events of these services in order. Consecutive exits have no defined order, so they are
+    /// sorted. Stop signals to the services in `unsure` are left out.
     pub fn of(&self, paths: &[&str], unsure: &[&str]) -> Vec<Event> {
         let counts = |event: &&Event| event.what != What::Term || !unsure.contains(&&*event.path);
         let events = self.events.iter().filter(|event| paths.contains(&&*event.path));
@@ -81,7 +81,7 @@ impl Trace {
     }
 }
 
-/// A tree's directory, and how far it was read.
+/// Reads a tree's log incrementally.
 #[derive(Debug)]
 pub struct Reader {
     dir: std::path::PathBuf,
@@ -99,23 +99,24 @@ impl Reader {
         fs::read_to_string(self.dir.join("log")).unwrap_or_default()
     }
 
-    /// Who lived at the last rest.
+    /// Returns the services that were alive at the last settled state.
     pub fn alive(&self) -> &Alive {
         &self.alive
     }
 
-    /// Who has lived since the last rest in the same process; `None` if something was started since.
+    /// Returns the services whose process has survived since the last settled state, or `None` if anything
+    /// has started since.
     pub fn unchanged(&self) -> Option<BTreeSet<String>> {
         let started = self.log().lines().skip(self.lines).any(|line| line.starts_with("start"));
         (!started).then(|| self.living())
     }
 
-    /// How many events there are by now.
+    /// Returns the number of events logged so far.
     pub fn length(&self) -> usize {
         self.log().lines().count()
     }
 
-    /// Whose process lives by now.
+    /// Returns the services whose process is alive now.
     pub fn living(&self) -> BTreeSet<String> {
         let entries = fs::read_dir(self.dir.join("alive")).into_iter().flatten().flatten();
         let held = entries.filter(|entry| {
@@ -127,7 +128,7 @@ impl Reader {
         held.map(|entry| path(&entry.file_name().to_string_lossy())).collect()
     }
 
-    /// What happened since it was asked last. Nothing may be going on.
+    /// Returns the events since the last call. The tree must have settled.
     pub fn take(&mut self) -> Trace {
         let before = self.alive.clone();
         let text = self.log();
@@ -190,7 +191,7 @@ impl Display for Event {
     }
 }
 
-/// A list of events on one line.
+/// Formats events on one line.
 pub fn line(events: &[Event]) -> String {
     events.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
 }

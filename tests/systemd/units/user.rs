@@ -1,4 +1,4 @@
-//! Units for a user's manager.
+//! Tests of native units under a user manager.
 
 use woodward::units::{Options, Scope};
 
@@ -27,7 +27,7 @@ fn a_tree_lives_under_a_users_manager_too() {
     let b = bed.sh("systemctl --user show -P InvocationID t-b");
     let crash = "systemctl --user kill --kill-whom=main -s KILL t-a";
     bed.sh(crash);
-    // The younger goes along.
+    // The later sibling restarts too.
     bed.wait(&format!(
         "[ $(systemctl --user show -P InvocationID t-b) != {b} ] && systemctl --user -q is-active t-b"
     ));

@@ -1,8 +1,8 @@
-//! What `systemctl` does to native units and says of them: each cell of the table in `docs/guides/systemd-units.md`.
+//! Tests of each `systemctl` command on native units, following the table in `docs/guides/systemd-units.md`.
 
 use super::bed::Bed;
 
-/// A supervisor `s` below the tree, whose `b` restarts with `a`.
+/// A tree with a supervisor `s`, in which `b` restarts with `a`.
 const TREE: &str = r#"
 id = "t"
 intensity = 1
@@ -38,7 +38,7 @@ fn up() -> Bed {
     let mut units: Vec<(String, String)> =
         rendering.units.iter().map(|unit| (unit.name.clone(), unit.to_string())).collect();
     units.push(("alarm@.service".into(), "[Service]\nType=oneshot\nExecStart=touch /run/alarm-%i\n".into()));
-    // What systemd is to compare it with.
+    // systemd compares the units' age with this `SourcePath=` file.
     bed.sh("touch -d 2020-01-01 /proof/tree.toml");
     bed.load(&units);
     for unit in ["t", "t-c"] {
@@ -51,7 +51,7 @@ fn up() -> Bed {
     bed
 }
 
-/// A script with its exit status at the end of what it says.
+/// Runs a script and returns its output, followed by its exit status.
 fn does(bed: &mut Bed, script: &str) -> String {
     bed.sh(&format!("{script}; echo \"exit $?\""))
 }
@@ -60,7 +60,7 @@ fn check(bed: &mut Bed, script: &str, expected: &str) {
     assert_eq!(does(bed, script), expected, "{script}");
 }
 
-/// Main processes, one a line.
+/// Returns the main PID of each unit.
 fn mains(bed: &mut Bed) -> Vec<String> {
     let pids = bed.sh("systemctl show -P MainPID t t-s t-s-a t-s-b t-c");
     pids.lines().filter(|line| !line.is_empty()).map(str::to_owned).collect()
@@ -69,7 +69,7 @@ fn mains(bed: &mut Bed) -> Vec<String> {
 #[test]
 fn while_all_is_well() {
     let mut bed = up();
-    // To start the target is to wait until all is up.
+    // Starting the target waits until everything is up.
     check(&mut bed, &format!("systemctl start t.target && systemctl is-active -q {ALL}"), "exit 0");
     let before = mains(&mut bed);
     check(&mut bed, "systemctl restart t.target", "exit 0");
@@ -77,19 +77,19 @@ fn while_all_is_well() {
     assert!(mains(&mut bed).iter().zip(&before).all(|(new, old)| new != old && new != "0"));
     let listed = bed.sh("systemctl list-dependencies --plain t.service");
     assert!(["t-s-a", "t-s-b", "t-c"].iter().all(|name| listed.contains(name)), "{listed}");
-    // A supervisor: what is below it, and nobody else.
+    // Restarting a supervisor restarts only its descendants.
     let before = mains(&mut bed);
     check(&mut bed, "systemctl restart t-s", "exit 0");
     bed.wait("systemctl -q is-active t-s-b");
     let changed: Vec<bool> = mains(&mut bed).iter().zip(&before).map(|(new, old)| new != old).collect();
     assert_eq!(changed, [false, true, true, true, false]);
-    // A service: with it what restarts with it, both ways.
+    // Stopping or starting a service also affects the services that restart with it.
     check(&mut bed, "systemctl stop t-s-a; systemctl is-active t-s-a t-s-b", "inactive\ninactive\nexit 3");
     check(&mut bed, "systemctl start t-s-a", "exit 0");
     bed.wait("systemctl -q is-active t-s-b");
     let masked = does(&mut bed, "systemctl mask t-c");
     assert!(masked.contains("already exists") && masked.ends_with("exit 1"), "{masked}");
-    // It returns when the target is down; `systemctl stop t` when all is.
+    // Stopping the target returns early, whereas `systemctl stop t` waits for all services.
     bed.sh("systemctl stop t.target");
     bed.wait("! pgrep -x sleep");
     check(&mut bed, "systemctl start t.target; systemctl stop t; pgrep -x sleep", "exit 1");
@@ -105,7 +105,7 @@ fn in_a_back_off() {
     check(&mut bed, "systemctl restart t-s-a; systemctl is-active t-s-a", "active\nexit 0");
     bed.wait("systemctl -q is-active t-s-b");
     bed.sh("systemctl kill -s KILL t-s-a");
-    // Who stops it before woodward has its signals in hand finds a unit that has failed.
+    // Wait for the status first: a stop before woodward has blocked its signals would fail the unit.
     bed.wait("systemctl status t-s-a | grep -q 'Status: \"restart 1 in '");
     check(&mut bed, "systemctl stop t-s-a; systemctl is-active t-s-a", "inactive\nexit 3");
     check(&mut bed, "systemctl start t-s-a; systemctl is-active t-s-a", "active\nexit 0");
@@ -127,7 +127,7 @@ fn after_the_tree_gave_up() {
     bed.wait(
         "systemctl status t | grep -q 't.service gives up: more than 1 restart within 1h, most recently of t-c'",
     );
-    // A start that cannot happen fails, and the journal says why.
+    // Starting a child of a failed tree fails, and the journal says why.
     let output = does(&mut bed, "systemctl start t-c");
     assert!(output.contains("dependency") && output.ends_with("exit 1"), "{output}");
     bed.wait("journalctl -o cat | grep -qx 't.service - t is inactive.'");
