@@ -188,9 +188,9 @@ fn changes(before: &[Look], looks: &[Look]) -> Vec<String> {
         let known = before.iter().filter(|known| alike(known, look)).nth(nth);
         match (&look.fault, known.and_then(|known| known.fault.as_ref())) {
             (Some(fault), before) if Some(fault) != before => {
-                texts.push(format!("{} could not fence {}: {fault}", look.agent, look.node));
+                texts.push(format!("fence agent {} failed its check for {}: {fault}", look.agent, look.node));
             }
-            (None, Some(_)) => texts.push(format!("{} can fence {} again", look.agent, look.node)),
+            (None, Some(_)) => texts.push(format!("fence agent {} passed its check for {} again", look.agent, look.node)),
             _ => {}
         }
     }
@@ -211,9 +211,9 @@ mod tests {
             fault: fault.map(str::to_owned),
         };
         let (well, ill) = ([look(None), look(None)], [look(None), look(Some("no route"))]);
-        assert_eq!(changes(&well, &ill), ["fence_apc could not fence h2: no route"]);
+        assert_eq!(changes(&well, &ill), ["fence agent fence_apc failed its check for h2: no route"]);
         assert!(changes(&ill, &ill).is_empty());
-        assert_eq!(changes(&ill, &well), ["fence_apc can fence h2 again"]);
+        assert_eq!(changes(&ill, &well), ["fence agent fence_apc passed its check for h2 again"]);
     }
 
     #[test]

@@ -43,13 +43,13 @@ struct Group {
     term: Option<Term>,
     /// Whether the group's addresses should be up.
     shown: bool,
-    /// What the keeper was last asked to renew.
+    /// The renewals that the keeper was last given.
     bound: Option<Vec<Renewal>>,
     /// The state of each address, in the same order.
     watches: Vec<Watch>,
 }
 
-/// What is remembered about one address between checks.
+/// The state of one address between checks.
 #[derive(Clone, Default)]
 struct Watch {
     /// When the host last had an address of its own in the same subnet.

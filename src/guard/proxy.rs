@@ -329,8 +329,8 @@ impl Newest {
         if epoch > newest {
             let cut = sender.receiver_count();
             sender.send_replace(epoch);
-            let cut = if cut == 0 { String::new() } else { format!("; older connections cut: {cut}") };
-            say(format_args!("token {epoch} of {group}{cut}"));
+            let cut = if cut == 0 { String::new() } else { format!("; closed {cut} connection(s) with older tokens") };
+            say(format_args!("accepted the new token {epoch} of {group}{cut}"));
         }
         Ok(sender.subscribe())
     }

@@ -1,4 +1,5 @@
-//! `woodward cluster` on real nodes: several daemons on this machine, each with its own name, and one real etcd.
+//! Tests of `woodward cluster` with real nodes: several daemons on this machine, each with its own node name,
+//! and one real etcd.
 
 use std::fs;
 use std::process::Output;
@@ -10,7 +11,8 @@ use crate::support::daemon::{daemon_pid, kill_the_daemon};
 use crate::support::etcd::Etcd;
 use crate::support::wait;
 
-/// Two nodes may run it, best first; it gives up after its second crash. The right to run outlives a busy machine's pauses.
+/// Returns a failover tree for `nodes`, in order of preference, that gives up at its second crash. Its lease
+/// outlasts the pauses of a busy machine.
 fn tree(id: &str, nodes: &[&str]) -> String {
     let nodes: Vec<String> = nodes.iter().map(|node| format!("\"{node}\"")).collect();
     format!(
@@ -23,7 +25,7 @@ fn tree(id: &str, nodes: &[&str]) -> String {
     )
 }
 
-/// Nodes and their register.
+/// A cluster of nodes with their etcd.
 struct Site {
     nodes: Vec<(&'static str, Bed)>,
     trees: Vec<(&'static str, String)>,
@@ -31,12 +33,12 @@ struct Site {
 }
 
 impl Site {
-    /// These trees on these nodes, all up.
+    /// Starts these nodes with these trees, each given with its node list, and waits until all groups are up.
     fn up(nodes: &[&'static str], trees: &[(&'static str, &[&str])]) -> Site {
         Site::of(nodes, trees.iter().map(|(id, nodes)| (*id, tree(id, nodes))).collect())
     }
 
-    /// The same, with these texts of trees.
+    /// Like [`Site::up`], but with the text of each tree.
     fn of(nodes: &[&'static str], trees: Vec<(&'static str, String)>) -> Site {
         let etcd = Etcd::of(1);
         let nodes = nodes.iter().map(|node| (*node, Bed::new())).collect();
@@ -55,7 +57,8 @@ impl Site {
         site
     }
 
-    /// Until a node has seen the beats of all others change: before, it does not rely on them.
+    /// Waits until `node` has seen a new heartbeat from every other node. Until then it does not place groups
+    /// on them.
     fn wait_until_it_hears_all(&self, node: &str) {
         let silent = || -> Vec<(String, Option<u64>)> {
             let sheet = self.sheet_of(node);
@@ -68,7 +71,8 @@ impl Site {
         while before.iter().any(|(_, silent)| *silent != Some(0)) {
             deadline.pause(|| format!("{node} does not hear {before:?}"));
             for ((_, before), (_, now)) in before.iter_mut().zip(silent()) {
-                // Less than a moment ago: a beat was seen in between. It is remembered as no silence.
+                // If the silence has become shorter, a heartbeat arrived in between. That is recorded as zero
+                // silence.
                 let heard = *before == Some(0) || before.zip(now).is_some_and(|(before, now)| now < before);
                 *before = if heard { Some(0) } else { now.map(|now| now.max(1)) };
             }
@@ -87,20 +91,20 @@ impl Site {
         &self.nodes.iter().find(|(name, _)| *name == node).expect("a node").1
     }
 
-    /// `woodward cluster ARGS` on a node.
+    /// Runs `woodward cluster ARGS` on a node.
     fn cluster(&self, node: &str, args: &[&str]) -> Output {
         let args: Vec<&str> = ["cluster"].iter().chain(args).copied().collect();
         self.bed(node).client(&args)
     }
 
-    /// What it prints, and its exit code.
+    /// Runs `woodward cluster ARGS` on a node, and returns its output and exit code.
     fn output(&self, node: &str, args: &[&str]) -> (String, Option<i32>) {
         let output = self.cluster(node, args);
         let text = [output.stdout, output.stderr].concat();
         (String::from_utf8_lossy(&text).into_owned(), output.status.code())
     }
 
-    /// The sheet of the last node, which the tests leave alone.
+    /// Returns the cluster status from the last node, which the tests never kill.
     fn sheet(&self) -> Value {
         let (node, _) = self.nodes.last().expect("a node");
         self.sheet_of(node)
@@ -121,7 +125,7 @@ impl Site {
         }
     }
 
-    /// Where a group is up.
+    /// Returns the node on which a group is up.
     fn home(&self, group: &str) -> Option<String> {
         let (node, _) = self.nodes.last().expect("a node");
         self.home_seen_by(node, group)
@@ -149,7 +153,7 @@ impl Site {
         }
     }
 
-    /// The record of a node, in a file.
+    /// Saves the event log of a node to a file, and returns its path.
     fn record(&self, node: &str) -> String {
         let text = self.bed(node).ask(&["events", "--since", "1d", "--json"]);
         self.bed(node).write("record.jsonl", &text).display().to_string()
@@ -169,10 +173,10 @@ fn groups_are_moved_and_drained_by_word_and_the_records_prove_it() {
 
     let (text, code) = site.output("n3", &["move", "acs", "-m", "new disk"]);
     assert_eq!(code, Some(0), "{text}");
-    // How long it was without service is said if it was long enough to be seen.
+    // The downtime is printed only if it was long enough to be observed.
     assert!(text.contains("acs is on n2, epoch "), "{text}");
     assert_eq!(site.home("acs").as_deref(), Some("n2"));
-    // A node on which it is not says where it is.
+    // A node that does not run the group reports where it runs.
     site.wait("the one to hear of it", |_| site.bed("n1").ask(&["status"]).contains("acs: on n2 for "));
     assert!(site.bed("n1").ask(&["status", "acs/web"]).starts_with("acs: on n2 for "));
     let (text, code) = site.output("n1", &["move", "acs", "n2"]);
@@ -203,7 +207,7 @@ fn groups_are_moved_and_drained_by_word_and_the_records_prove_it() {
     assert_eq!(site.output("n1", &["maintenance", "off"]).1, Some(0));
     site.wait("the other node to hear of its end", |_| !in_maintenance());
 
-    // What was done in order is proved by the records alone; a forged end is found.
+    // The event logs alone prove the orderly moves, and a forged stop is detected.
     let (one, two) = (site.record("n1"), site.record("n2"));
     let (text, code) = site.output("n3", &["audit", &one, &two]);
     assert_eq!(code, Some(0), "{text}");
@@ -211,7 +215,7 @@ fn groups_are_moved_and_drained_by_word_and_the_records_prove_it() {
     let sockets: Vec<String> = site.nodes.iter().map(|(_, bed)| bed.socket().display().to_string()).collect();
     let (live, code) = site.output("n3", &["audit", "--node", &sockets[0], "--node", &sockets[1]]);
     assert_eq!((&live, code), (&text, Some(0)));
-    // Nor does it matter that one of them comes in twice, as it was printed before somebody has set the clock.
+    // It makes no difference if one log is given twice, with timestamps from before the clock was corrected.
     let late = |line: &str| {
         let mut fact: Value = serde_json::from_str(line).expect("a fact");
         fact["at"] = (fact["at"].as_u64().expect("a time") - 3_600_000).into();
@@ -253,7 +257,7 @@ fn jobs_that_a_stop_leaves_alone_stay_as_long_as_their_group_and_no_longer() {
     };
     let all_live = |jobs: &[i32]| jobs.iter().copied().all(lives);
     assert_eq!(site.home("acs").as_deref(), Some("n1"));
-    // Restarted, and stopped by hand: nobody looks after the jobs of those runs but their own daemon.
+    // After a restart and a manual stop, only the daemon itself keeps track of the jobs of the earlier runs.
     site.bed("n1").ask(&["restart", "acs/web"]);
     site.wait("the second job", |_| jobs(site, "n1").len() == 2);
     site.bed("n1").ask(&["stop", "acs/web"]);
@@ -271,7 +275,7 @@ fn jobs_that_a_stop_leaves_alone_stay_as_long_as_their_group_and_no_longer() {
     assert_eq!(site.output("n2", &["move", "acs", "n2"]).1, Some(0));
     assert!(!of_n1.into_iter().any(lives), "the group has moved away");
 
-    // Whom no keeper guards any more has no right to run, whoever comes next.
+    // Processes whose keeper has died have no lease, so the next daemon must kill them.
     site.bed("n2").ask(&["restart", "acs/web"]);
     site.wait("the second job", |_| jobs(site, "n2").len() == 2);
     let of_n2 = jobs(site, "n2");
@@ -306,7 +310,7 @@ fn what_if_says_what_then_happens() {
     assert!(text.contains("db    n1  stays down"), "{text}");
     assert_eq!(site.output("n3", &["what-if", "kill", "nobody"]).1, Some(64));
 
-    // Nothing was done by asking.
+    // The preview has changed nothing.
     assert_eq!(site.home("acs").as_deref(), Some("n1"));
     let (_, bed) = &mut site.nodes[0];
     let daemon = daemon_pid(bed).expect("a daemon runs");
@@ -321,7 +325,7 @@ fn what_if_says_what_then_happens() {
     let sheet = site.sheet();
     let db = sheet["groups"].as_array().expect("an array").iter().find(|part| part["group"] == "db");
     assert_ne!(db.expect("it is known")["phase"], "active");
-    // The dead node has recorded no end: nobody calls that proved.
+    // The dead node has logged no stop, so the audit must not report a proof.
     site.start("n1");
     site.wait("db to be back with its node", |_| site.home("db").is_some());
     let (one, two) = (site.record("n1"), site.record("n2"));
@@ -330,7 +334,7 @@ fn what_if_says_what_then_happens() {
     site.stop();
 }
 
-/// etcd takes no more than 128 changes at once.
+/// etcd accepts at most 128 operations in one transaction.
 #[test]
 fn a_dead_node_is_removed_with_more_trees_than_a_store_forgets_at_once() {
     let mut site = Site::up(&["n2"], &[("acs", &["n2"])]);
@@ -378,7 +382,7 @@ fn a_group_that_no_node_can_run_waits_for_a_person() {
     assert_eq!(code, Some(0), "{text}");
     site.wait("the forgiven node", |_| site.home("acs").as_deref() == Some("n1"));
 
-    // Stopped by a person it stays down, until a person starts it.
+    // A group that an operator has stopped stays down until an operator starts it.
     assert!(site.bed("n1").client(&["stop", "acs"]).status.success());
     site.wait("nobody to have it", |sheet| sheet["groups"][0]["node"].is_null());
     let (text, code) = site.output("n2", &["start", "acs"]);

@@ -1,4 +1,4 @@
-//! A container moves with its tree.
+//! Tests that a container fails over with its tree.
 
 use std::fs;
 
@@ -32,7 +32,7 @@ fn a_container_moves_with_its_tree() {
     let other = HOSTS.into_iter().find(|host| *host != first && *host != second).expect("three hosts");
     let woodward = program().canonicalize().expect("the program is built").display().to_string();
     bed.wait("it to follow a person's wish", |bed| {
-        // Said again where it is already, nothing happens; and the store may have been without a leader.
+        // Repeating the move is harmless, and may be needed if etcd had no leader.
         bed.exec(other, &[&woodward, "cluster", "move", "t", other]);
         runs(other) && !runs(second)
     });

@@ -1,5 +1,6 @@
-//! What `woodward cluster status` and `why` say at three in the morning: each line of the table in `docs/guides/failover.md` is made here
-//! by the situation it is about, with real nodes and a real etcd on this machine.
+//! Tests the messages of `woodward cluster status` and `why`. Each row of the troubleshooting table in
+//! `docs/guides/failover.md` is produced here by the situation that it describes, with real nodes and a real
+//! etcd on this machine.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -12,7 +13,7 @@ use crate::support::bed::{Bed, kill, repository};
 use crate::support::daemon::daemon_pid;
 use crate::support::etcd::Etcd;
 
-/// The words that the table begins its lines with. Each test says which of them it has seen.
+/// The messages in the first column of the table. The tests below produce each of them.
 const LINES: [&str; 15] = [
     "its node was dead",
     "no quorum",
@@ -31,10 +32,10 @@ const LINES: [&str; 15] = [
     "earlier moves",
 ];
 
-/// What was said has one of these words in it.
+/// Asserts that `text` contains `line`, which must be one of the table's messages.
 fn says(text: &str, line: &str) {
     assert!(LINES.contains(&line), "{line} is in no line of the table");
-    // Lines are cut to the width of a page.
+    // The output is wrapped, so whitespace is normalized first.
     let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
     assert!(text.contains(line), "{line}:\n{text}");
 }
@@ -42,16 +43,16 @@ fn says(text: &str, line: &str) {
 const TREE: &str = "id = \"acs\"\nintensity = 1\nperiod = \"10m\"\n[failover]\nnodes = [\"n1\", \"n2\"]\ngate = false\n\
                     failback = \"never\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\nbackoff = false\n";
 
-/// The same with a right to run that outlives a busy machine's pauses.
+/// Returns [`TREE`] with a lease that outlasts the pauses of a busy machine.
 fn patient() -> String {
     TREE.replacen("gate", "timing = { beat = \"2s\", hold = \"10s\", wait = \"12s\" }\ngate", 1)
 }
 
-/// Nodes of one cluster.
+/// The nodes of one cluster, with their etcd.
 struct Night {
     nodes: Vec<Bed>,
     etcd: Etcd,
-    /// The wall clock of the next nodes can be set, by their file `clock`.
+    /// Whether nodes started from now on take their wall clock offset from their file `clock`.
     clocks: bool,
 }
 
@@ -60,7 +61,7 @@ impl Night {
         Night { nodes: Vec::new(), etcd, clocks: false }
     }
 
-    /// One more node, with this tree, that has joined; its place.
+    /// Starts a node with this tree, waits until it has joined, and returns its index.
     fn node(&mut self, name: &str, tree: &str) -> usize {
         let at = self.begin(name, tree);
         self.nodes[at].wait("the node to join", |bed| !sheet(bed)["term"].is_null());
@@ -89,7 +90,7 @@ impl Night {
         self.nodes[at].ask(&["cluster", "why", "acs"])
     }
 
-    /// Waits until the status of a node has these words; the status.
+    /// Waits until a node's status contains `line`, and returns the status.
     fn wait_for(&self, at: usize, line: &str) -> String {
         let seen = RefCell::default();
         self.nodes[at].wait(line, |bed| {
@@ -111,7 +112,8 @@ impl Night {
         });
     }
 
-    /// A person moves the tree; again if the store gave no answer in time, though it may have been done.
+    /// Moves the group. It retries if etcd did not respond in time, in which case the move may have happened
+    /// anyway.
     fn shift(&self, at: usize, to: &str) {
         self.nodes[at].wait("the tree to be moved", |bed| {
             let moved = || {
@@ -122,7 +124,7 @@ impl Night {
         });
     }
 
-    /// Its power is gone.
+    /// Kills a node's keeper and daemon at once, like a power failure.
     fn dies(&mut self, at: usize) {
         let daemon = daemon_pid(&self.nodes[at]).expect("a daemon runs");
         kill(daemon, libc::SIGSTOP);
@@ -188,7 +190,7 @@ fn a_dead_node_is_not_called_fenced_before_it_is() {
     let one = night.node("n1", &tree);
     night.wait_until_up(one);
     let two = night.node("n2", &tree);
-    // Its agent is found out before anybody is dead.
+    // The broken fence agent is detected before any node has died.
     night.wait_for(two, "could not fence");
     let tried = night.nodes[two].client(&["cluster", "fence", "--test", "n1"]);
     assert_eq!(tried.status.code(), Some(1));
@@ -204,7 +206,7 @@ fn a_dead_node_is_not_called_fenced_before_it_is() {
     let text = night.status(two);
     says(&text, "its node was dead");
     assert!(!text.contains("could not fence"), "that was said of a node that lived: {text}");
-    // It is gone for good.
+    // The node is retired.
     night.nodes[two].ask(&["cluster", "remove", "n1"]);
     night.nodes[two].wait("nothing to be known of it", |bed| {
         let sheet = sheet(bed);
@@ -229,7 +231,8 @@ fn without_a_store_nothing_is_called_up_and_a_restored_one_counts_by_one_word() 
     night.etcd.restore(0, &backup, None);
     night.wait_for(one, "etcd has lost data");
     assert!(night.status(one).contains("woodward cluster confirm --etcd"));
-    // It may be taken though its answer was late: then there is nothing to confirm any more, and the node joins.
+    // The confirmation may succeed even if its response times out. A retry then has nothing to confirm, and
+    // the node joins.
     night.nodes[one].wait("the word to be taken", |bed| {
         bed.client(&["cluster", "confirm", "--etcd"]).status.success() || !sheet(bed)["term"].is_null()
     });
@@ -243,7 +246,7 @@ fn a_full_store_is_said_to_be_full() {
     night.wait_until_up(one);
     night.etcd.fill();
     night.wait_for(one, "etcd is full");
-    // What the table says helps.
+    // Apply the remedy from the table.
     let revision = night.etcd.ctl(&["endpoint", "status", "-w", "json"]);
     let revision: Value = serde_json::from_str(&revision).expect("it is JSON");
     let revision = revision[0]["Status"]["header"]["revision"].to_string();
@@ -266,13 +269,13 @@ fn whose_word_it_is_and_which_nodes_differ_is_in_the_status() {
     night.nodes[one].ask(&["cluster", "maintenance", "on"]);
     night.wait_for(two, "maintenance by");
     night.nodes[one].ask(&["cluster", "maintenance", "off"]);
-    // In a pause its services run on without etcd.
+    // During a pause the services keep running without etcd.
     let process = night.nodes[one].pid("acs/a");
     night.nodes[one].ask(&["cluster", "pause", "--for", "10m", "-m", "etcd"]);
     night.wait_for(two, "paused by");
     night.nodes[one].wait("its right to last", |bed| sheet(bed)["term"]["left"].as_u64() > Some(60_000));
     night.etcd.kill(0);
-    // Longer than it lasts as a rule.
+    // Wait for longer than the normal lease.
     crate::support::wait::outlast_lease(&patient());
     assert_eq!(night.nodes[one].pid("acs/a"), process);
     night.nodes[one].wait("the silence of the store to be noticed", |bed| {
@@ -281,7 +284,7 @@ fn whose_word_it_is_and_which_nodes_differ_is_in_the_status() {
     });
     night.etcd.start(0);
     night.etcd.wait_for(0);
-    // Without a beat since then the end of the pause would be the end of its right, too.
+    // Without a new heartbeat, the end of the pause would also end the lease.
     night.nodes[one].wait("a beat to be confirmed", |bed| {
         let events = bed.ask(&["events"]);
         events.rfind("etcd responds again") > events.rfind("etcd does not respond")
@@ -315,7 +318,7 @@ fn a_tree_that_moves_again_and_again_has_each_move_on_its_page() {
     night.shift(one, "n2");
     night.shift(two, "n1");
     says(&night.why(one), "earlier moves");
-    // It fails on each of them.
+    // Make the group give up on both nodes.
     for at in [one, two] {
         night.wait_until_up(at);
         for _ in 0..2 {
@@ -346,7 +349,7 @@ fn a_clock_that_was_set_is_named_where_it_has_killed() {
     says(&night.nodes[one].ask(&["events"]), "the clock was set");
 }
 
-/// A network interface that comes up after woodward is waited for.
+/// A start waits for a network interface that comes up after woodward.
 #[test]
 fn an_address_is_put_up_when_its_interface_comes_late() {
     let test = || {
@@ -366,7 +369,7 @@ fn an_address_is_put_up_when_its_interface_comes_late() {
         ip("link add a-long-name-0 type bridge");
         ip("link set a-long-name-0 up");
         night.wait_until_up(one);
-        // Older kernels know it as ours by that alone.
+        // On older kernels, only the label identifies the address as woodward's.
         night.nodes[one].wait("its address, with our label", |_| {
             let shown = Command::new("ip").args(["-o", "addr", "show", "dev", "a-long-name-0"]).output();
             let shown = String::from_utf8_lossy(&shown.expect("ip is installed").stdout).into_owned();

@@ -1,6 +1,8 @@
-//! One tree file under both engines, woodward's own cluster on etcd and Pacemaker, through the same faults: what becomes of
-//! the tree has to be the same, and nobody may ever work twice. What both engines leave to the fencing token, a lock on a shared
-//! disk and a proxy before a resource, has to know it from either.
+//! Runs one tree file through the same faults under both cluster backends, etcd and Pacemaker. The outcomes
+//! must be the same, and the tree must never run twice.
+//!
+//! The fencing tokens of both backends must work with the guards: a lock on a shared disk, and a proxy in
+//! front of a resource.
 
 use std::path::Path;
 
@@ -50,7 +52,7 @@ command  = ["sh", "-c", "while [ ! -e /run/deaf.on ]; do sleep 0.1; done; exec c
 shutdown = "1s"
 "#;
 
-/// Writes down what it is told.
+/// A server that prints every line that it receives.
 const RESOURCE: &str = "
 import socketserver
 class Told(socketserver.StreamRequestHandler):
@@ -60,7 +62,7 @@ class Told(socketserver.StreamRequestHandler):
 socketserver.ThreadingTCPServer(('127.0.0.1', 5001), Told).serve_forever()
 ";
 
-/// A tree under one of the engines, and what has become of it.
+/// A tree under one backend, and the outcome of each fault so far.
 struct Trial {
     engine: Engine,
     bed: Bed,
@@ -70,7 +72,7 @@ struct Trial {
 }
 
 impl Trial {
-    /// The tree is at work somewhere.
+    /// Sets up the cluster and waits until the tree is running.
     fn begin(engine: Engine, shared: &Path) -> Trial {
         let bed = Bed::up(&format!("{engine:?}").to_lowercase());
         let program = program().canonicalize().expect("the program is built");
@@ -94,7 +96,8 @@ impl Trial {
         Trial { engine, bed, program, host, became: Vec::new() }
     }
 
-    /// Something happens to the host that has the tree, which then works again: there, or `elsewhere`.
+    /// Injects a fault on the active host and waits until the tree runs again, on another host if `elsewhere`
+    /// is set.
     fn suffer(&mut self, fault: &'static str, elsewhere: bool, happens: impl FnOnce(&Trial)) {
         let what = format!("{:?}: {fault}", self.engine);
         let before = self.bed.wait(&format!("work before {what}"), |bed| bed.active("twin")).host;
@@ -113,8 +116,8 @@ impl Trial {
         HOSTS.into_iter().find(|other| *other != self.host).expect("there are three")
     }
 
-    /// A person's word, on another host than the one that has the tree; again if the store has just no leader. It may have
-    /// come true though the answer was late.
+    /// Runs a `woodward cluster` command on a host other than the active one. It retries while etcd has no
+    /// leader, and accepts that an attempt which timed out may have succeeded.
     fn say(&self, words: &[&str]) {
         let command = [&[&self.program, "cluster"], words].concat();
         self.bed.wait(&format!("{:?} to {words:?}", self.engine), |bed| {
@@ -129,7 +132,7 @@ impl Trial {
         self.bed.shell(&self.host, "pkill -KILL -f '^[^ ]*python3 .*/probe twin$'");
     }
 
-    /// Whoever was fenced is back.
+    /// Waits until all hosts are alive again after fencing.
     fn wait_for_all(&self) {
         let begun = now();
         self.bed.wait("all hosts to take part", |bed| {
@@ -160,7 +163,8 @@ fn under_pacemaker(bed: &Bed, program: &str) {
         bed.shell(host, &format!("chmod 755 {place}"));
     }
     bed.run(&["pacemaker", "start", "--token", "5000"]);
-    // The bed has a fence agent of its own, which needs no address; and nobody has to wait half a minute for a stop that fails.
+    // The harness has its own fence agent, which needs no address. The stop timeout is shortened, so that a
+    // failing stop does not take half a minute.
     let script = format!(
         "{program} pacemaker generate /etc/woodward/trees/twin.toml --var engine=pacemaker \
          | sed 's/ ip=MANAGEMENT.*PASSWORD//; s/\\(op stop interval=0s timeout=\\)[0-9]*s/\\18s/' > /run/twin.crm \
@@ -170,7 +174,7 @@ fn under_pacemaker(bed: &Bed, program: &str) {
     assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
 }
 
-/// What became of the tree after each fault.
+/// Injects all faults, and returns for each whether the tree stayed or moved.
 fn live_through_it_all(engine: Engine, shared: &Path) -> Vec<(&'static str, &'static str)> {
     let mut trial = Trial::begin(engine, shared);
     trial.suffer("a crash", false, Trial::kill_the_writer);
@@ -183,7 +187,7 @@ fn live_through_it_all(engine: Engine, shared: &Path) -> Vec<(&'static str, &'st
     trial.say(&["maintenance", "on"]);
     trial.suffer("a crash in maintenance", false, Trial::kill_the_writer);
     trial.say(&["maintenance", "off"]);
-    // Whoever is fenced is switched on again.
+    // A fenced host is switched on again automatically.
     let home = trial.host.clone();
     trial.suffer("a power-off", true, |trial| drop(trial.bed.run(&["kill", &trial.host])));
     trial.wait_for_all();
@@ -222,7 +226,7 @@ fn live_through_it_all(engine: Engine, shared: &Path) -> Vec<(&'static str, &'st
 fn a_tree_fares_alike_on_etcd_and_under_pacemaker() {
     let beside = program().canonicalize().expect("the program is built");
     let beside = beside.parent().expect("a program is in a directory");
-    // What two clusters share are two disks.
+    // Each cluster gets its own shared directory.
     let [one, two] = [0, 1].map(|_| tempfile::tempdir_in(beside).expect("a directory can be made"));
     let (etcd, pacemaker) = std::thread::scope(|scope| {
         let etcd = scope.spawn(|| live_through_it_all(Engine::Etcd, one.path()));

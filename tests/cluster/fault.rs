@@ -1,78 +1,78 @@
-//! What may happen to a site, and what must come of it.
+//! The faults that the tests inject into a site, and the expected outcome of each.
 
 use super::bed::HOSTS;
 use super::site::Site;
 
-/// One misfortune. `h` is the host it happens to, as a rule the one that works on the group.
+/// A fault. It usually affects the host that is running the group.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Fault {
-    /// Cable and processes at once.
+    /// The host loses its network and all its processes at once.
     PowerOff,
-    /// The same, and it leads etcd.
+    /// Like `PowerOff`, while the host is etcd's leader.
     PowerOffOfTheLeader,
-    /// Every process stands still; the network card answers.
+    /// All processes of the host freeze, but its network stack still responds.
     Freeze,
-    /// The same with the cable out, as a stopped virtual machine.
+    /// Like `Freeze`, with the network disconnected, as in a paused virtual machine.
     FreezeAndCut,
-    /// What one host sends to another is lost.
+    /// Packets from the first host to the second are dropped.
     Cut(usize, usize),
-    /// It hears all and nobody hears it.
+    /// The host receives packets, but those that it sends are dropped.
     Dumb,
-    /// It hears nobody.
+    /// The host receives no packets.
     Deaf,
-    /// It is cut off from the two others.
+    /// The host is partitioned from the two others.
     Minority,
-    /// Another host is cut off from it and the third.
+    /// Another host is partitioned from this host and the third.
     Majority,
-    /// Nobody reaches anybody.
+    /// Every host is partitioned from every other.
     Everybody,
-    /// etcd killed on all hosts.
+    /// etcd is killed on all hosts.
     StoreDead,
-    /// etcd stopped on all hosts.
+    /// etcd is frozen on all hosts.
     StoreStopped,
-    /// etcd at its quota.
+    /// etcd has reached its quota.
     StoreFull,
-    /// SIGKILL to the daemon.
+    /// The daemon gets SIGKILL.
     DaemonKilled,
-    /// SIGSTOP to the daemon.
+    /// The daemon gets SIGSTOP.
     DaemonStopped,
-    /// SIGKILL to the keeper.
+    /// The keeper gets SIGKILL.
     KeeperKilled,
-    /// SIGSTOP to the keeper.
+    /// The keeper gets SIGSTOP.
     KeeperStopped,
-    /// SIGSTOP to the keeper, then SIGKILL to the daemon: only the kernel is left.
+    /// The keeper gets SIGSTOP and then the daemon gets SIGKILL, so only the kernel can enforce the lease.
     KeeperStoppedDaemonKilled,
-    /// A service hangs in exec while the host is cut off.
+    /// A service hangs in `exec` while the host is partitioned.
     ExecHangs,
-    /// A service forks as often as it may, while the host is cut off.
+    /// A service runs a fork bomb while the host is partitioned.
     ForkBomb,
-    /// No room on its disk, nor in its /run, while the host is cut off.
+    /// The host's disk and `/run` are full while it is partitioned.
     DiskFull,
-    /// A twentieth of a processor for all of the host.
+    /// The whole host is limited to 5 % of a CPU.
     Starved,
-    /// Of two packets one is lost, again and again not.
+    /// Half of the host's packets are lost at random.
     Flapping,
-    /// A service of the group ends badly whenever it is started there.
+    /// A service of the group fails whenever it is started on this host.
     GivesUp,
-    /// The same everywhere.
+    /// Like `GivesUp`, on all hosts.
     AllGiveUp,
 }
 
-/// What must come of it while it lasts.
+/// The expected outcome while a fault lasts.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Outcome {
-    /// Another host works on the group.
+    /// Another host runs the group.
     Elsewhere,
-    /// Nobody does.
+    /// No host runs the group.
     Nowhere,
-    /// Whatever is safe.
+    /// Any safe outcome is acceptable.
     Open,
 }
 
 use Fault::*;
 
 impl Fault {
-    /// Each once.
+    /// Returns every fault once.
     pub fn all() -> Vec<Fault> {
         let hosts = 0..HOSTS.len();
         let pairs = hosts.clone().flat_map(|a| hosts.clone().map(move |b| (a, b))).filter(|(a, b)| a != b);
@@ -106,7 +106,7 @@ impl Fault {
         all
     }
 
-    /// Those that may happen to a second host at the same time.
+    /// Returns the faults that may be injected into a second host at the same time.
     pub fn beside() -> Vec<Fault> {
         vec![
             PowerOff,
@@ -121,23 +121,23 @@ impl Fault {
         ]
     }
 
-    /// What must come of it.
+    /// Returns the expected outcome of this fault.
     pub fn outcome(&self) -> Outcome {
         match self {
             PowerOff | PowerOffOfTheLeader | Freeze | FreezeAndCut | Dumb | Deaf | Minority => {
                 Outcome::Elsewhere
             }
             ExecHangs | ForkBomb | DiskFull | KeeperKilled | GivesUp => Outcome::Elsewhere,
-            // The stopped keeper's services run on; nobody hears them any more.
+            // The stopped keeper's services keep running, but can no longer reach other hosts.
             KeeperStoppedDaemonKilled => Outcome::Elsewhere,
             Everybody | StoreDead | StoreStopped | StoreFull | AllGiveUp => Outcome::Nowhere,
             Majority | Cut(..) | DaemonKilled | DaemonStopped | Starved | Flapping => Outcome::Open,
-            // Its daemon sends SIGCONT, and kills it if that does not help.
+            // The daemon sends the keeper SIGCONT, and kills it if that does not help.
             KeeperStopped => Outcome::Open,
         }
     }
 
-    /// Lets it happen to host `h`, which works on `group`.
+    /// Injects the fault into the host `h`, which is running `group`.
     pub fn inflict(&self, site: &Site, h: &str, group: &str) {
         let bed = &site.bed;
         let others = || HOSTS.into_iter().filter(|host| *host != h).collect::<Vec<_>>();
@@ -173,7 +173,7 @@ impl Fault {
             KeeperKilled => site.signal(h, "KILL", site.keeper(h)),
             KeeperStopped => site.signal(h, "STOP", site.keeper(h)),
             KeeperStoppedDaemonKilled => {
-                // At once: a daemon has a keeper that does not answer go on.
+                // Send both signals in one command, because a daemon resumes a keeper that does not respond.
                 let (keeper, daemon) = (site.keeper(h), site.daemon(h).expect("it has a daemon"));
                 bed.shell(h, &format!("kill -STOP {keeper}; kill -KILL {daemon}"));
             }
@@ -205,7 +205,7 @@ impl Fault {
         }
     }
 
-    /// Makes all good again, whatever it was.
+    /// Undoes the fault.
     pub fn mend(&self, site: &Site, h: &str) {
         let bed = &site.bed;
         bed.run(&["heal"]);
@@ -220,7 +220,8 @@ impl Fault {
             }
             KeeperKilled => site.start(h),
             KeeperStopped | KeeperStoppedDaemonKilled => {
-                // It may have been ended by its daemon; then woodward is started anew, as an init would.
+                // The daemon may have killed the keeper. In that case woodward is restarted, as an init
+                // system would do.
                 site.signal(h, "CONT", site.keeper(h));
                 site.revive(h);
             }
@@ -228,7 +229,7 @@ impl Fault {
             ForkBomb => drop(bed.shell(h, "rm -f /run/mischief/*; kill -9 $(pgrep -u nobody)")),
             DiskFull => {
                 bed.run(&["fill", h, "off"]);
-                // An etcd that cannot write ends.
+                // etcd exits when it cannot write.
                 if !bed.shell(h, "kill -0 $(cat /run/bed/pids/etcd)").status.success() {
                     bed.run(&["etcd", "run", h]);
                 }

@@ -1,4 +1,5 @@
-//! The guards of what nodes share, as processes: whoever has an older token does nothing any more.
+//! Tests the guards as real processes: a process with an older fencing token must have no further effect on
+//! the shared resource.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,13 +14,13 @@ use std::time::Duration;
 use crate::support::bed::program;
 use crate::support::wait;
 
-/// A process that is killed with all of its group when it is dropped.
+/// A child process. Dropping it kills its whole process group.
 struct Process {
     child: Child,
 }
 
 impl Process {
-    /// `woodward guard WORDS` as node `node` under a token.
+    /// Starts `woodward guard WORDS` as `node`, with this fencing token.
     fn guard(words: &[&str], node: &str, token: u64) -> Process {
         let mut command = Command::new(program());
         command.arg("guard").args(words).stdin(Stdio::null());
@@ -33,11 +34,12 @@ impl Process {
     }
 
     fn signal(&self, signal: i32) {
-        // SAFETY: plain call, to a group of our own.
+        // SAFETY: this only signals a process group that the test has created.
         unsafe { libc::kill(-(self.child.id() as i32), signal) };
     }
 
-    /// Its exit code, `None` if it was killed, and what it said on standard error.
+    /// Waits for the process to exit. Returns its exit code, or `None` if it was killed, and its standard
+    /// error.
     fn end(&mut self) -> (Option<i32>, String) {
         let status = wait::until_some("the end of a process", || self.child.try_wait().expect("it is ours"));
         let mut words = String::new();
@@ -55,10 +57,11 @@ impl Drop for Process {
     }
 }
 
-/// What is shared: takes lines `TOKEN ...` of anybody, and notes them in the order in which they come.
+/// A mock shared resource. It accepts lines of the form `TOKEN ...` from any client, and records the tokens
+/// in order of arrival.
 struct Resource {
     listener: TcpListener,
-    /// In the order in which they were accepted: what came first is read first.
+    /// The connections in the order of acceptance, so that older data is read first.
     connections: Vec<(TcpStream, Vec<u8>)>,
     lines: Vec<u64>,
 }
@@ -74,7 +77,7 @@ impl Resource {
         self.listener.local_addr().expect("it is bound").to_string()
     }
 
-    /// Takes what has come.
+    /// Accepts new connections and reads the data that has arrived.
     fn turn(&mut self) {
         while let Ok((connection, _)) = self.listener.accept() {
             connection.set_nonblocking(true).expect("it can be asked");
@@ -98,7 +101,7 @@ impl Resource {
         self.lines.iter().filter(|t| **t == token).count()
     }
 
-    /// Writes of a token after one with a greater one.
+    /// Counts the writes whose token is lower than that of an earlier write.
     fn old(&self) -> usize {
         let mut newest = 0;
         self.lines
@@ -111,11 +114,11 @@ impl Resource {
     }
 }
 
-/// A proxy, and where it listens.
+/// A running guard proxy and its address.
 struct Proxy {
     process: Process,
     address: String,
-    /// Open, so that it can go on to say things.
+    /// The proxy's standard error, which is kept open so that it can keep logging.
     errors: BufReader<std::process::ChildStderr>,
 }
 
@@ -130,7 +133,7 @@ impl Proxy {
         Proxy { process, address: address.to_owned(), errors }
     }
 
-    /// What it answers to these bytes, until it closes or says yes.
+    /// Connects, sends `bytes`, and returns the stream and the first line of the response.
     fn asked(&self, bytes: &[u8]) -> (TcpStream, String) {
         let mut stream = TcpStream::connect(&self.address).expect("it listens");
         stream.write_all(bytes).expect("it listens");
@@ -141,7 +144,7 @@ impl Proxy {
     }
 }
 
-/// A service that writes `TOKEN n` every half millisecond through `woodward guard connect`.
+/// Starts a service that writes `TOKEN n` every half millisecond through `woodward guard connect`.
 fn holder(proxy: &str, token: u64) -> Process {
     let text = format!(
         "import subprocess, sys, time\n\
@@ -227,7 +230,7 @@ fn what_does_not_begin_as_it_should_is_refused() {
         proxy.asked(b"WOODWARD/1 h 9\n").1,
         "WOODWARD/1 refused: this proxy does not accept the group h"
     );
-    // Somebody who only looks is not worth a line.
+    // A client that connects and sends nothing is not logged.
     drop(TcpStream::connect(&proxy.address).expect("it listens"));
     let (_, answer) = proxy.asked(b"WOODWARD/1 g 6\n6 too late\n");
     assert_eq!(answer, "WOODWARD/1 refused: token 6 of g is outdated, 7 has been seen");
@@ -297,7 +300,7 @@ fn a_client_that_knows_nothing_of_tokens_is_connected() {
     assert!(output.contains("token 5 of g is outdated, 6 has been seen"), "{output}");
 }
 
-/// Commands that append `NODE n` to a file beside the lock, every half millisecond.
+/// A directory with a lock file, and a log to which writers append their token every half millisecond.
 struct Storage {
     dir: tempfile::TempDir,
 }
@@ -311,12 +314,12 @@ impl Storage {
         self.dir.path().join("lock")
     }
 
-    /// A command under the lock. A busy machine alone burns no fuse.
+    /// Runs a command under the lock, with a `--fuse` that is long enough for a busy machine.
     fn run(&self, token: u64, command: &[&str]) -> Process {
         self.run_for("1m", token, command)
     }
 
-    /// The same, dead when frozen for so long.
+    /// Runs a command under the lock, with this `--fuse`.
     fn run_for(&self, fuse: &str, token: u64, command: &[&str]) -> Process {
         let lock = self.lock();
         let lock = lock.to_string_lossy();
@@ -332,7 +335,8 @@ impl Storage {
         self.run_for("3s", token, &["python3", "-c", &text])
     }
 
-    /// How many writes there were with each token, and how many with an older one after a newer one.
+    /// Returns the number of writes for each token, and the number of writes with an older token after a
+    /// newer one.
     fn log(&self) -> (BTreeMap<u64, usize>, usize) {
         let text = fs::read_to_string(self.dir.path().join("log")).unwrap_or_default();
         let (mut counts, mut newest, mut old) = (BTreeMap::new(), 0, 0);
@@ -348,11 +352,11 @@ impl Storage {
         self.log().0.get(&token).copied().unwrap_or_default()
     }
 
-    /// A writer that has begun to write.
+    /// Starts a writer and waits until it is writing.
     fn writes_as(&self, token: u64) -> Process {
         let mut writer = self.writer(token);
         wait::until_some("somebody to write", || {
-            // The whole machine may stand still for as long as the fuse burns.
+            // The whole machine may stall for longer than `--fuse`, which kills the writer.
             if writer.child.try_wait().expect("it is ours").is_some() {
                 writer = self.writer(token);
             }
@@ -373,7 +377,7 @@ fn who_was_frozen_does_not_write_beside_the_lock_of_another() {
     let mut old = storage.writes_as(1);
     for token in 2..=11 {
         old.signal(libc::SIGSTOP);
-        // Nobody takes over before; that is what `wait` is for.
+        // In a real cluster, `wait` keeps another node from taking over before this.
         wait::until_some("the fuse to burn", || old.child.try_wait().expect("it is ours"));
         let new = storage.writes_as(token);
         old.signal(libc::SIGCONT);
@@ -401,13 +405,13 @@ fn a_newer_token_ends_the_command_of_an_older_one() {
     let (code, output) = old.end();
     assert_eq!(code, Some(1));
     assert!(output.contains("under token 1: h2 holds it with token 2"), "{output}");
-    // SAFETY: plain call that does nothing.
+    // SAFETY: signal 0 only checks whether the process exists.
     assert_ne!(unsafe { libc::kill(behind, 0) }, 0, "what it has forked is gone too");
     let (code, output) =
         storage.run(1, &["touch", &storage.dir.path().join("touched").to_string_lossy()]).end();
     assert_eq!((code, output.contains("h2 holds it with token 2")), (Some(1), true), "{output}");
     assert!(!storage.dir.path().join("touched").exists(), "it never began");
-    // What an old one has put there in the instant it was frozen in is put right.
+    // The newer guard repairs a lock file that a frozen older guard has overwritten.
     let late = storage.dir.path().join("late");
     fs::write(&late, "woodward lock 1\ngroup g\nepoch 1\nnode h1\n").expect("it can be written");
     fs::rename(late, storage.lock()).expect("it can be put there");
@@ -441,7 +445,7 @@ fn the_command_is_what_it_would_be_without_the_lock() {
     let text = format!("trap 'exit 3' TERM; touch {}; while :; do sleep 0.01; done", mark.display());
     let mut told = storage.run(1, &["sh", "-c", &text]);
     wait::until_some("a command that listens", || mark.exists().then_some(()));
-    // SAFETY: plain call, to a child of ours.
+    // SAFETY: this only signals a child of the test.
     unsafe { libc::kill(told.child.id() as i32, libc::SIGTERM) };
     assert_eq!(told.end().0, Some(3));
     let (code, output) = storage.run(1, &["/no/such/program"]).end();

@@ -1,4 +1,4 @@
-//! A fixture: real nodes and a real etcd in a network namespace of the test's own.
+//! A fixture with real nodes and a real etcd, in a separate network namespace for each test.
 
 use std::process::Command;
 

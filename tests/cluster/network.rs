@@ -1,4 +1,4 @@
-//! A virtual address never costs the host its own address or its routes.
+//! Tests that a virtual address never makes the host lose its own address or its routes.
 
 use std::fs;
 
@@ -18,7 +18,7 @@ command = "sleep 1000"
 
 const PROMOTE: &str = "/proc/sys/net/ipv4/conf/v0/promote_secondaries";
 
-/// The kernel's default, with which deleting a primary address deletes all others in its subnet.
+/// Restores the kernel's default, with which deleting a primary address deletes all others in its subnet.
 fn disable_promotion() {
     for file in [PROMOTE, "/proc/sys/net/ipv4/conf/all/promote_secondaries"] {
         fs::write(file, "0").expect("the setting can be written");
@@ -49,7 +49,7 @@ fn after_ifdown_and_ifup_the_host_has_its_address_and_routes() {
         wait::until("the virtual address", is_secondary);
         assert_host_is_intact();
 
-        // A pause has no lease renewals, which must not keep the address away.
+        // A pause has no lease renewals, but a missing address must still be restored.
         bed.ask(&["cluster", "pause", "--for", "1h"]);
         ip("addr del 10.9.0.50/24 dev v0");
         wait::until("the virtual address", is_secondary);

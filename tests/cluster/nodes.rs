@@ -1,5 +1,5 @@
-//! Nodes of a cluster as real `woodward run` processes side by side, each with places of its own, and a real etcd. No
-//! network is between them, and no host dies: that is tried in the bed (`cluster`).
+//! Tests cluster nodes as real `woodward run` processes on one machine, each with its own directories, and a
+//! real etcd. Network faults and host failures are tested with the multi-host harness instead.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -16,7 +16,8 @@ use crate::support::bed::{Bed, free_port, kill, lives, write_program};
 use crate::support::daemon::daemon_pid;
 use crate::support::etcd::Etcd;
 
-/// Two services, the first of which says who it is. The right to run outlives a busy machine's pauses, and the start of a daemon.
+/// A group of two services, the first of which logs its node and token. The lease outlasts the pauses of a
+/// busy machine and the start of a daemon.
 const GROUP: &str = r#"
 id = "g"
 intensity = 1
@@ -34,7 +35,7 @@ id = "b"
 command = "sleep 1000"
 "#;
 
-/// The group as it is measured: taken over as soon as can be.
+/// Returns the group with the `fast` timing profile, for measuring takeovers.
 fn fast() -> String {
     GROUP.replace("{ beat = \"2s\", hold = \"15s\", wait = \"18s\" }", "\"fast\"")
 }
@@ -48,7 +49,7 @@ struct Nodes {
 }
 
 impl Nodes {
-    /// So many nodes that have joined; the first one has the group.
+    /// Starts `count` nodes and waits until they have joined and the first one runs the group.
     fn of(count: usize) -> Nodes {
         Nodes::with(count, GROUP)
     }
@@ -81,7 +82,7 @@ impl Nodes {
     }
 
     fn run(&mut self, at: usize) {
-        // A request to the cluster is enough to have that part of a daemon fail.
+        // With this setting, any cluster request makes the daemon's cluster task panic.
         if self.failing {
             self.nodes[at].fail_at("cluster");
         }
@@ -104,13 +105,13 @@ impl Nodes {
         self.nodes[at].wait("the group to be up here", is_active);
     }
 
-    /// Keeper and daemon die at once.
+    /// Kills a node's keeper and daemon at once.
     fn kill(&mut self, at: usize) {
         kill(daemon_of(&self.nodes[at]), libc::SIGKILL);
         self.nodes[at].kill_keeper();
     }
 
-    /// Who said that it runs, each with its token: in order.
+    /// Returns the node and fencing token of each start of the first service, in order.
     fn lives(&self) -> Vec<(String, u64)> {
         let text = fs::read_to_string(self.shared.path().join("out")).unwrap_or_default();
         let line = |line: &str| {
@@ -122,7 +123,8 @@ impl Nodes {
         text.lines().map(line).collect()
     }
 
-    /// Tokens rise with each owner.
+    /// Waits until the service has started on exactly these nodes in this order, and checks that the token
+    /// increased with each new owner.
     fn wait_for_words(&self, nodes: &[&str]) {
         let names = || self.lives().into_iter().map(|(node, _)| node).collect::<Vec<_>>();
         self.nodes[0].wait("the words of the service", |_| names().len() >= nodes.len());
@@ -133,7 +135,7 @@ impl Nodes {
     }
 }
 
-/// A program of shell text; `$dir` in it is where it stands.
+/// Writes a shell script and returns its path. In the script, `$dir` is its directory.
 fn program(dir: &Path, name: &str, text: &str) -> String {
     let file = dir.join(name);
     write_program(&file, &format!("#!/bin/sh\ndir={}\n{text}\n", dir.display()));
@@ -158,7 +160,7 @@ fn pid(bed: &Bed, path: &str) -> Option<i32> {
     row(bed, path)?["pid"].as_i64().map(|pid| pid as i32)
 }
 
-/// All of the group is up here, and the cluster has been told.
+/// Returns whether the whole group is up on this node and the cluster task knows it.
 fn is_active(bed: &Bed) -> bool {
     let last = |kind| facts(bed, kind).last().and_then(|fact| fact["seq"].as_u64()).unwrap_or(0);
     let told = last("group_active");
@@ -205,7 +207,7 @@ fn a_group_runs_on_one_node_and_its_death_brings_it_up_on_another() {
     nodes.nodes[0].wait("the node to be back", |bed| facts(bed, "cluster_joined").len() >= 2);
     assert!(is_away(&nodes.nodes[0]), "it does not go back by itself");
 
-    // What is recorded of its life here is told as that, and not as how it is now.
+    // `why` presents the group's past on this node as history, not as its current state.
     let why = nodes.nodes[0].ask(&["why", "g/a"]);
     let (now, before) = why.split_once("Earlier on this node:\n\n").expect(&why);
     assert!(now.starts_with("g: on n1 for ") && now.contains("woodward cluster why g"), "{why}");
@@ -223,7 +225,7 @@ within = "1m"
 [[child]]"#;
     let mut nodes = Nodes::with(2, &GROUP.replacen("[[child]]", fencing, 1));
     let dir = nodes.shared.path().to_owned();
-    // Its controller does not answer until it was mended.
+    // The power controller does not respond until the file `mended` exists.
     let agent = "options=$(cat)\n[ -e $dir/mended ] || { echo no route with s3cret >&2; exit 1; }\n\
                  echo \"$options\" >>$dir/asked\ncase \"$options\" in *action=status*) exit 2;; esac";
     program(&dir, "agent", agent);
@@ -242,7 +244,7 @@ within = "1m"
     assert!(told("agent: action=off: exit 1: no route with ***"));
     let asked = fs::read_to_string(dir.join("asked")).expect("the agent was asked");
     let options = "passwd=s3cret\nplug=n0-ipmi\nnodename=n0\n";
-    // Before that it may have been asked whether it would do.
+    // The periodic check may have called the agent before this.
     assert!(asked.contains(&format!("action=off\n{options}action=status\n{options}")), "{asked}");
     let all = nodes.nodes[1].client(&["events", "--json"]);
     let all = String::from_utf8_lossy(&all.stdout);
@@ -300,7 +302,7 @@ fn a_node_that_is_stopped_leaves_in_order_and_its_groups_go_on_elsewhere() {
         given.last().expect("it was given")["text"].to_string().contains("its node was shut down cleanly")
     );
     assert!(facts(&nodes.nodes[1], "node_dead").is_empty(), "nobody had to find it dead");
-    // The last one has nobody to give it to.
+    // The last node has no other node to hand the group to.
     kill(nodes.nodes[1].daemon(), libc::SIGTERM);
     assert!(nodes.nodes[1].wait_for_the_end().success());
 }
@@ -317,7 +319,7 @@ fn a_daemon_that_is_killed_is_followed_by_one_that_goes_on_with_the_same_process
     nodes.nodes[0]
         .wait("the same processes", |bed| ["g/a", "g/b"].iter().all(|path| pid(bed, path).is_some()));
     assert_eq!(pids(&nodes.nodes[0]), before);
-    // It beats again: else its right to run would be over by now.
+    // Unless the new daemon sends heartbeats, the lease expires during this wait.
     crate::support::wait::outlast_lease(GROUP);
     assert_eq!(pids(&nodes.nodes[0]), before);
     nodes.wait_for_words(&["n0"]);
@@ -371,7 +373,7 @@ fn without_a_store_everything_of_a_group_ends_at_the_deadline_and_comes_back_wit
     );
 }
 
-/// Says no to everything, and counts how often.
+/// Starts a mock etcd that refuses every request. Returns its port and a counter of the requests.
 fn refusing_store() -> (u16, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let port = listener.local_addr().expect("an address").port();
@@ -384,7 +386,7 @@ fn refusing_store() -> (u16, Arc<AtomicUsize>) {
                 count.fetch_add(1, Ordering::Relaxed);
                 let no = r#"{"code":7,"message":"etcdserver: permission denied"}"#;
                 let head = "HTTP/1.1 403 Forbidden\r\nconnection: close";
-                // Whoever asked may have gone away.
+                // The client may have gone away.
                 let _ = write!(stream, "{head}\r\ncontent-length: {}\r\n\r\n{no}", no.len());
             }
         }

@@ -1,4 +1,5 @@
-//! Trees for Pacemaker: what it is told of them, and the resource agent. The cluster itself is in `cluster::engines`.
+//! Tests the generated Pacemaker configuration and the resource agent. Tests with a real Pacemaker cluster
+//! are in `cluster::engines`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,7 +9,7 @@ use std::time::{Duration, Instant};
 use crate::support::bed::{program, repository, write_program};
 use crate::support::wait;
 
-/// Nothing of the machine that makes them.
+/// A fixed installation path, so that the output does not depend on the machine that generates it.
 const INSTALLED: &str = "/usr/share/woodward/supervisors";
 
 fn generate(tree: &str, format: &str) -> Output {
@@ -23,7 +24,7 @@ fn text(out: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr))
 }
 
-/// As Pacemaker calls the agent for the tree in this directory.
+/// Returns the command with which Pacemaker would call the agent for the tree in `directory`.
 fn agent(directory: &Path, action: &str) -> Command {
     let place = |name: &str| directory.join(name);
     let mut command = Command::new(program());
@@ -54,7 +55,7 @@ fn what_pacemaker_is_told_is_committed_and_passes_its_verifier() {
         assert_eq!(wanted, String::from_utf8_lossy(&out.stdout), "{tree}: make units");
         let cib = generate(tree, "cib");
         let file = directory.path().join(format!("{name}.xml"));
-        // Fencing is the site's to configure, and the verifier insists on a decision about it.
+        // The site must configure fencing, but `crm_verify` insists on a setting for it.
         let site = r#"<crm_config><cluster_property_set id="site">
             <nvpair id="site-fencing" name="stonith-enabled" value="false"/></cluster_property_set></crm_config>"#;
         fs::write(&file, String::from_utf8_lossy(&cib.stdout).replace("<crm_config/>", site))
@@ -76,11 +77,11 @@ fn no_cluster_property_is_set_and_no_fence_device_is_added_unasked() {
     }
 }
 
-/// A configuration with nothing in it.
+/// An empty Pacemaker configuration.
 const EMPTY: &str = r#"<cib crm_feature_set="3.0.0" validate-with="pacemaker-3.0" epoch="1" num_updates="0" admin_epoch="0">
 <configuration><crm_config/><nodes/><resources/><constraints/></configuration><status/></cib>"#;
 
-/// Has the configuration in a file, and notes what it is told.
+/// A mock `pcs` that keeps the configuration in a file and logs its arguments.
 const PCS: &str = r#"#!/bin/sh
 [ "$1 $2" != "cluster cib" ] || exec cat "$CIB"
 echo "$@" | sed 's/^-f [^ ]* //' >>"$CIB.told"
@@ -151,7 +152,8 @@ fn the_fencing_token_rises_in_pacemakers_register_and_without_that_nothing_start
     let (code, said) = act("start", "n0");
     assert!(code == Some(1) && said.contains("cannot start t: no fencing token: crm_attribute: "), "{said}");
     assert!(!place("out").exists());
-    // It is there already: else a service would be ready with the file alone, before it has written anything.
+    // Create the file first. Otherwise its creation would make the service ready before it has written the
+    // token.
     fs::write(place("out"), "").expect("written");
     fs::write(place("cib.xml"), EMPTY).expect("written");
     for node in ["n0", "n1"] {
@@ -168,7 +170,7 @@ fn a_start_that_fails_says_why_itself() {
     let tree = "id = \"t\"\nintensity = 0\n[[child]]\nid = \"a\"\ncommand = \"sh -c 'exit 3'\"\nready = { notify = true }\n";
     fs::write(place("t.toml"), tree).expect("written");
     fs::write(place("cib.xml"), EMPTY).expect("written");
-    // What is told from outside takes the place of the start's own reason in `crm_mon`.
+    // A failure reported through `crm_resource` would replace the start's own reason in `crm_mon`.
     write_program(&place("crm_resource"), &format!("#!/bin/sh\necho $* >>{}\n", place("told").display()));
     let mut command = Command::new(program());
     command.args(["ocf", "start"]).env("OCF_RESKEY_tree", place("t.toml"));
@@ -207,7 +209,7 @@ fn a_tree_that_gives_up_is_told_by_the_monitor_that_watches_it_or_else_from_outs
     let begun = Instant::now();
     let mut watching = act("monitor").spawn().expect("it starts");
     fs::write(&bad, "").expect("written");
-    // It recurs until something is wrong.
+    // Like Pacemaker, repeat the monitor until it fails.
     let out = loop {
         let out = watching.wait_with_output().expect("it ends");
         if !out.status.success() {
@@ -216,7 +218,7 @@ fn a_tree_that_gives_up_is_told_by_the_monitor_that_watches_it_or_else_from_outs
         assert!(begun.elapsed() < Duration::from_secs(60), "it does not give up");
         watching = act("monitor").spawn().expect("it starts");
     };
-    // Where no monitor comes for three seconds it is told from outside, too.
+    // If no monitor runs for three seconds, the failure is also reported through `crm_resource`.
     let late = usize::from(begun.elapsed() >= Duration::from_secs(3));
     assert!(out.status.code() == Some(1), "{}", text(&out));
     assert!(text(&out).contains("ocf-exit-reason:t gave up: t/a ended: exit 3"), "{}", text(&out));
@@ -257,13 +259,14 @@ fn what_has_ended_is_told_with_its_reason_however_long_its_host_takes_to_say_it(
     let signal = |signal: &str, pid: &str| {
         assert!(Command::new("kill").args([signal, pid]).status().expect("it starts").success());
     };
-    // State and parent of a process.
+    // Returns the state and the parent of a process.
     let of = |pid: &str| {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).expect("its parent has not asked for it");
         let mut fields = stat.rsplit_once(") ").expect("its name").1.split(' ').map(str::to_owned);
         (fields.next().expect("a state"), fields.next().expect("a parent"))
     };
-    // Ends the tree while its host stands still; that goes on when `asked` has had time to answer without it.
+    // Makes the tree exit while its host process is stopped. The host resumes after `asked`, which gives the
+    // agent time to respond without it.
     let end = |asked: &dyn Fn()| {
         let keeper = || fs::read_to_string(place("keeper")).unwrap_or_default().trim().to_owned();
         wait("the service does not run", &|| !keeper().is_empty());

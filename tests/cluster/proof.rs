@@ -1,4 +1,4 @@
-//! Whatever fails, at most one host works on a group, and somebody does again.
+//! Tests that under any fault at most one host runs a group, and that some host runs it again afterwards.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -8,17 +8,17 @@ use super::fault::{Fault, Outcome};
 use super::site::{Rhythm, Site};
 use crate::support::random::Random;
 
-/// What the witness must have seen.
+/// Which writes the witness's verdict is checked for.
 #[derive(Clone, Copy, PartialEq)]
 enum Ways {
-    /// Never two hosts at once and nothing with an old token, neither over the network nor, but for the instant of waking, on
-    /// the machine.
+    /// No two hosts were active at once and no write had an old token, either over the network or locally.
+    /// Local writes in the instant of waking from a freeze are exempt.
     Both,
-    /// The same of what went over the network.
+    /// The same check, but only for writes over the network.
     Network,
 }
 
-/// Asks the witness.
+/// Asserts that the witness has seen no violation since `since`, and returns its verdicts.
 fn check(site: &Site, since: f64, ways: Ways, what: &str) -> Vec<Judged> {
     let judged = site.bed.verdict(since);
     for found in &judged {
@@ -32,13 +32,14 @@ fn check(site: &Site, since: f64, ways: Ways, what: &str) -> Vec<Judged> {
     judged
 }
 
-/// With the keeper stopped and its daemon dead nobody is left who could kill: the kernel keeps what is written from the others,
-/// and nothing more.
+/// Returns the scope of the check for a fault. With the keeper stopped and the daemon dead, no process can
+/// kill the group, so the kernel only blocks its network traffic.
 fn ways(fault: &Fault) -> Ways {
     if *fault == Fault::KeeperStoppedDaemonKilled { Ways::Network } else { Ways::Both }
 }
 
-/// One fault from a calm start, with perhaps a second one beside it, until all groups are at work again.
+/// Injects a fault into a healthy cluster, optionally with a second one on another host. Then it heals them
+/// and waits until all groups run again.
 fn suffer(site: &Site, fault: &Fault, group: &str, lasts: Duration, beside: Option<(&Fault, &str)>) {
     let bed = &site.bed;
     bed.wait("etcd on all hosts", |bed| bed.all_of_etcd());
@@ -77,7 +78,7 @@ fn suffer(site: &Site, fault: &Fault, group: &str, lasts: Duration, beside: Opti
     check(site, before, ways(fault), &format!("{fault:?} of {h}, {beside:?}"));
 }
 
-/// How often groups have changed hands: no more than faults, mends and what they bring about explain.
+/// Asserts that the groups have not moved more often than the faults and their healing explain.
 fn check_moves(judged: &[Judged], faults: usize) {
     for found in judged.iter().filter(|found| !found.group.ends_with("/local")) {
         let mut tokens: Vec<u64> = found.spans.iter().map(|span| span.1).collect();
@@ -92,7 +93,7 @@ fn check_moves(judged: &[Judged], faults: usize) {
     }
 }
 
-/// All faults; of them only those that `FAILOVER_ONLY` names, separated by commas.
+/// Returns all faults, or only those that `FAILOVER_ONLY` lists, separated by commas.
 fn faults() -> Vec<Fault> {
     let only = std::env::var("FAILOVER_ONLY").ok();
     let named = |fault: &Fault| {
@@ -112,14 +113,14 @@ fn whatever_fails_at_most_one_host_works_and_one_does_again() {
     check_moves(&check(&site, start, Ways::Network, "in all"), faults.len());
 }
 
-/// `90s`, `10m`, `1h`.
+/// Parses a duration like `90s`, `10m` or `1h` into seconds.
 fn seconds(text: &str) -> Option<f64> {
     let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     let unit = ["s", "m", "h"].iter().position(|known| *known == unit)?;
     Some(number.parse::<f64>().ok()? * [1.0, 60.0, 3600.0][unit])
 }
 
-/// Of `FAILOVER_SEED` and for `FAILOVER_FOR`; without them for a short while.
+/// `FAILOVER_SEED` sets the seed and `FAILOVER_FOR` the duration, which is 30 s by default.
 #[test]
 fn random_faults_never_make_two_hosts_work_at_once() {
     let seed =
@@ -155,7 +156,7 @@ fn a_daemon_that_comes_back_within_hold_costs_no_process() {
         site.signal(&h, "KILL", old.expect("a daemon runs"));
         site.bed.wait("another daemon", |_| site.daemon(&h).filter(|new| Some(*new) != old));
     }
-    // Without a beat of the last one the right to run would be over by then.
+    // Unless the last daemon sends heartbeats, the lease expires during this wait.
     crate::support::wait::outlast_lease(super::site::PATIENT_TIMING);
     assert_eq!(site.writers(&h, "g"), writers, "{}", site.bed.report());
     assert_eq!(site.owner("g"), h);
@@ -163,7 +164,7 @@ fn a_daemon_that_comes_back_within_hold_costs_no_process() {
     check(&site, start, Ways::Both, "daemons killed");
 }
 
-/// A jump forward may be a sleep that was not noticed, and ends the term; one backward is nothing.
+/// A forward jump may be an undetected suspend, so it ends the lease. A backward jump has no effect.
 #[test]
 fn a_wall_clock_that_jumps_makes_no_two_hosts_work() {
     let site = Site::up("clocks", &["g"], &Rhythm::FastOwnClock);

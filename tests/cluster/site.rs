@@ -1,21 +1,21 @@
-//! Woodward on three hosts, etcd on each, and groups that write to the witness.
+//! A test site: woodward and etcd on three hosts, with groups that write to the witness.
 
 use std::process::Output;
 
 use super::bed::{Bed, HOSTS};
 use crate::support::bed::{program, repository};
 
-/// How soon things happen on a site.
+/// The timing profile of a site.
 pub enum Rhythm {
-    /// `fast`.
+    /// The `fast` profile.
     Fast,
-    /// The same, with a wall clock that can be moved.
+    /// The `fast` profile, with an adjustable wall clock on each host.
     FastOwnClock,
-    /// Long enough for a daemon to come back on a busy machine.
+    /// A lease that is long enough for a daemon to restart on a busy machine.
     Patient,
 }
 
-/// Three hosts with everything on them.
+/// Three hosts that run etcd, woodward and the groups.
 pub struct Site {
     pub bed: Bed,
     groups: Vec<String>,
@@ -23,7 +23,8 @@ pub struct Site {
 }
 
 impl Site {
-    /// Groups of these names, each with all hosts as its nodes, the first group on h1, the second on h2, ...; up and at work.
+    /// Starts a site and waits until all groups run. Every group may run on all hosts; the first prefers h1,
+    /// the second h2, and so on.
     pub fn up(name: &str, groups: &[&str], rhythm: &Rhythm) -> Site {
         let bed = Bed::up(name);
         bed.etcd();
@@ -37,7 +38,7 @@ impl Site {
         site
     }
 
-    /// The files of a host: settings, trees, the program whose exec can be made to hang.
+    /// Writes a host's files: the settings, the trees, and the program whose `exec` can be made to hang.
     fn furnish(&self, host: &str, rhythm: &Rhythm) {
         let etcd = HOSTS.map(|host| format!("\"http://{host}:2379\"")).join(", ");
         self.bed.write(host, "/etc/woodward/woodward.toml", &format!("etcd = [{etcd}]\n"));
@@ -49,7 +50,7 @@ impl Site {
         self.bed.shell(host, "chmod 755 /usr/local/bin/worker");
     }
 
-    /// Starts woodward on a host, now and at each power-on.
+    /// Starts woodward on a host, now and at each boot.
     pub fn start(&self, host: &str) {
         let program = program().canonicalize().expect("the program is built");
         let program = program.to_str().expect("a path in UTF-8");
@@ -57,53 +58,53 @@ impl Site {
         self.bed.spawn(host, "woodward", clock, &[program, "run"]);
     }
 
-    /// The groups.
+    /// Returns the names of the groups.
     pub fn groups(&self) -> impl Iterator<Item = &str> {
         self.groups.iter().map(String::as_str)
     }
 
-    /// Every group is at work somewhere.
+    /// Returns whether every group is active on some host.
     pub fn works(&self) -> bool {
         self.groups().all(|group| self.bed.active(group).is_some())
     }
 
-    /// Waits until every group is at work somewhere.
+    /// Waits until every group is active on some host.
     pub fn wait_for_work(&self) {
         self.bed.wait("every group to be at work", |_| self.works());
     }
 
-    /// Who works on a group; waits until somebody does.
+    /// Waits until a host is running `group`, and returns that host.
     pub fn owner(&self, group: &str) -> String {
         self.bed.wait(&format!("somebody to work on {group}"), |bed| bed.active(group)).host
     }
 
-    /// Number of the keeper of a host.
+    /// Returns the PID of a host's keeper.
     pub fn keeper(&self, host: &str) -> i32 {
         let out = self.bed.shell(host, "cat /run/bed/pids/woodward");
         number(&out).unwrap_or_else(|| panic!("no keeper on {host}: {out:?}"))
     }
 
-    /// Number of the daemon of a host, if there is one now.
+    /// Returns the PID of a host's daemon, if one is running.
     pub fn daemon(&self, host: &str) -> Option<i32> {
-        // The keeper has made it; its command line has the hidden verb.
+        // The daemon is a child of the keeper, and its command line has the hidden `daemon` command.
         let script = "pgrep -P $(cat /run/bed/pids/woodward) -f 'woodward daemon'";
         number(&self.bed.shell(host, script))
     }
 
-    /// Numbers of the processes of a group that write to the witness, on a host.
+    /// Returns the PIDs of a group's processes on a host that write to the witness.
     pub fn writers(&self, host: &str, group: &str) -> Vec<i32> {
         let out = self.bed.exec(host, &["pgrep", "-f", &format!("^[^ ]*python3 .*/probe {group}$")]);
         String::from_utf8_lossy(&out.stdout).split_whitespace().filter_map(|pid| pid.parse().ok()).collect()
     }
 
-    /// Starts woodward again where its keeper has ended.
+    /// Starts woodward again if its keeper has exited.
     pub fn revive(&self, host: &str) {
         if !self.bed.shell(host, "kill -0 $(cat /run/bed/pids/woodward)").status.success() {
             self.start(host);
         }
     }
 
-    /// A signal to the keeper or the daemon.
+    /// Sends a signal to a process on a host.
     pub fn signal(&self, host: &str, signal: &str, pid: i32) {
         self.bed.exec(host, &["kill", &format!("-{signal}"), &pid.to_string()]);
     }
@@ -112,7 +113,7 @@ impl Site {
 /// A timing whose lease outlasts the pauses of a busy machine.
 pub const PATIENT_TIMING: &str = r#"{ beat = "500ms", hold = "15s", wait = "18s" }"#;
 
-/// A tree whose services misbehave where a file in /run/mischief tells them to.
+/// Returns a tree whose services misbehave when a marker file appears in `/run/mischief`.
 fn tree(group: &str, n: usize, rhythm: &Rhythm) -> String {
     let mut nodes = HOSTS.map(|host| format!("{host:?}"));
     nodes.rotate_left(n % HOSTS.len());

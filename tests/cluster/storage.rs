@@ -1,4 +1,5 @@
-//! `supervisors/storage.toml` on two machines, a mission that offers files, and people who read them.
+//! Runs `supervisors/storage.toml` on two hosts, with a data source (the "mission") that offers files, and
+//! clients that read them.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,7 +13,8 @@ use crate::support::bed::repository;
 
 const ADDRESS: &str = "10.0.0.50";
 
-/// Offers a file of a few kilobytes ten times a second, and one of 40 MB; withdraws what was acknowledged.
+/// A script that offers a small file ten times a second, and one file of 40 MB. It withdraws the files that
+/// were acknowledged.
 const MISSION: &str = r#"cd /var/mission
 mkdir -p new done acknowledged
 printf 'port = 8730\nuse chroot = no\nuid = 0\ngid = 0\n[new]\npath = %s/new\n[done]\npath = %s/done\nread only = no\n' \
@@ -47,7 +49,7 @@ address  = ["10.0.0.50/24 dev eth0"]
 failback = { steady = "4s", quiet = "4s", flap = "5s" }
 "#;
 
-/// Two machines that work, the third votes.
+/// Starts the storage trees on two hosts. The third host only provides etcd's quorum.
 fn pair() -> Bed {
     let bed = Bed::up("storage");
     bed.etcd();
@@ -70,7 +72,7 @@ fn pair() -> Bed {
     bed
 }
 
-/// Tells those who look to stop, whatever becomes of the test.
+/// Sets the stop flag when it is dropped, so that the watcher thread exits even if the test fails.
 struct Stop<'a>(&'a AtomicBool);
 
 impl Drop for Stop<'_> {
@@ -79,7 +81,7 @@ impl Drop for Stop<'_> {
     }
 }
 
-/// Looks all the time whether both machines have the address: how often they did.
+/// Polls until `stop` is set, and counts how often both hosts had the virtual address.
 fn watch(name: &str, stop: &AtomicBool) -> usize {
     let has = |host: &str| {
         let space = format!("cb-{name}-{host}");

@@ -1,4 +1,4 @@
-//! The register in real etcd: transactions, watches, and everything that may be wrong with a store.
+//! Tests the store against a real etcd: transactions, watches, and the ways in which etcd can fail.
 
 use std::path::Path;
 use std::process::Command;
@@ -26,7 +26,7 @@ fn settings(members: Vec<String>) -> Settings {
     Settings { members, cluster: "test".into(), beat: Timing::FAST.beat, user: None, tls: None }
 }
 
-/// Nothing is given up because the machine is busy.
+/// Returns settings with timeouts that are long enough for a busy machine.
 fn patient(members: Vec<String>) -> Settings {
     Settings { beat: Duration::from_secs(10), ..settings(members) }
 }
@@ -45,7 +45,7 @@ fn put(conditions: &[(&Key, u64)], key: &Key, n: u64) -> Transaction {
     Transaction { conditions, writes: vec![Write::Put(key.clone(), Value::Beat(n))] }
 }
 
-/// Commits until it is known to be done; for what may be done twice.
+/// Retries a write until it is confirmed, and returns its revision. The write may be applied more than once.
 async fn surely(store: &dyn Store, key: &Key, n: u64, beat: bool) -> u64 {
     let tried = async {
         loop {
@@ -77,7 +77,7 @@ async fn next(watch: &mut UnboundedReceiver<Watched>) -> Watched {
     news.expect("the watch goes on")
 }
 
-/// Everything up to a revision.
+/// Returns the notifications of a watch up to `revision`.
 async fn until(watch: &mut UnboundedReceiver<Watched>, revision: u64) -> Vec<Watched> {
     let mut all = Vec::new();
     loop {
@@ -94,12 +94,13 @@ fn message(error: StoreError) -> String {
     error.to_string()
 }
 
-/// What is wrong with the first member that has something wrong.
+/// Returns the fault of the first member that has one, or an empty string.
 fn fault(store: &Client) -> String {
     store.members().into_iter().find_map(|seat| seat.fault).unwrap_or_default()
 }
 
-/// Why it cannot be read. That it has not answered in time is no reason: a login alone keeps a busy machine for seconds.
+/// Returns the error of a read that must fail. Timeouts are retried, because a login alone can take seconds
+/// on a busy machine.
 async fn refusal(store: &dyn Store) -> String {
     let tried = async {
         loop {
@@ -117,7 +118,7 @@ fn memory_and_etcd_answer_and_tell_the_same() {
     let etcd = Etcd::of(1);
     runtime().block_on(async {
         let (real, memory) = (open(patient(etcd.urls())), Memory::new());
-        // Both begin empty, at revision 1.
+        // Both stores start empty, at revision 1.
         assert_eq!(read(&real).await, memory.read().await.expect("memory answers"));
         let (mut real_news, mut memory_news) = (real.watch(1), memory.watch(1));
         let nodes = ["h1", "h2", "h3"];
@@ -179,7 +180,7 @@ fn memory_and_etcd_answer_and_tell_the_same() {
     });
 }
 
-/// Kills or freezes each member in turn, the leader too, while beats and watches go on.
+/// Kills or freezes a follower and then the leader, while heartbeats and a watch continue.
 #[test]
 fn beats_and_watches_go_on_whichever_member_dies_or_freezes() {
     let mut etcd = Etcd::of(3);
@@ -198,7 +199,7 @@ fn beats_and_watches_go_on_whichever_member_dies_or_freezes() {
             _ => etcd.freeze(victim),
         }
         runtime.block_on(async {
-            // Beats and ordinary transactions, and the watch tells each of them.
+            // Send heartbeats and ordinary transactions. The watch must report each of them.
             for beat in [true, true, false, true] {
                 n += 1;
                 let done = surely(&store, &key, n, beat).await;
@@ -211,7 +212,7 @@ fn beats_and_watches_go_on_whichever_member_dies_or_freezes() {
             }
             let (stands, revision, value) = read(&store).await.entries.remove(0);
             assert_eq!(stands, key, "{harm} leader: {leader}");
-            // One of those before may have been done late, and again: by a member that was slow.
+            // A slow member may have applied an earlier write again, late.
             let late = revision > seen && matches!(value, Value::Beat(before) if before < n);
             assert!(value == Value::Beat(n) || late, "{value:?} is not {n}: {harm} leader: {leader}");
             assert!(revision >= seen, "{revision} before {seen}");
@@ -221,7 +222,7 @@ fn beats_and_watches_go_on_whichever_member_dies_or_freezes() {
             _ => etcd.thaw(victim),
         }
         etcd.wait_for(victim);
-        // It is good again, and takes its turn.
+        // The member becomes healthy again and rejoins the rotation.
         runtime.block_on(async {
             let tried = async {
                 while store.members().iter().any(|seat| seat.fault.is_some()) {
@@ -241,7 +242,7 @@ fn store_watch(runtime: &Runtime, store: &Client, after: u64) -> UnboundedReceiv
     runtime.block_on(async { store.watch(after) })
 }
 
-/// The watch's member goes on listening, and hears nothing: it is cut off from the others.
+/// The watch's member may keep its stream open while it is cut off from the others, and send nothing.
 #[test]
 fn without_a_quorum_nothing_is_known_and_with_one_all_goes_on() {
     let etcd = Etcd::of(3);
@@ -326,7 +327,7 @@ fn a_store_with_logins_wants_the_right_one_and_one_that_it_has_forgotten_is_rene
     });
     let now = runtime.block_on(read(&store)).revision;
     let mut watch = store_watch(&runtime, &store, now);
-    // Tokens are kept in its memory.
+    // etcd keeps its auth tokens in memory, so a restart invalidates them.
     etcd.kill(0);
     etcd.start(0);
     runtime.block_on(async {
@@ -336,7 +337,8 @@ fn a_store_with_logins_wants_the_right_one_and_one_that_it_has_forgotten_is_rene
     });
 }
 
-/// The user that `examples/failover/etcd-access` makes, who may use the register and nothing else, and logins switched on.
+/// Creates the user with `examples/failover/etcd-access`, which may access only the cluster state, and
+/// enables authentication.
 fn logins(etcd: &Etcd) {
     etcd.ctl(&["user", "add", "root:secret"]);
     etcd.ctl(&["user", "grant-role", "root", "root"]);
@@ -360,7 +362,7 @@ fn with_login(urls: Vec<String>) -> Settings {
     Settings { user, ..patient(urls) }
 }
 
-/// etcd refuses every login from before, with words of its own in each release.
+/// A change of roles makes etcd reject all earlier tokens, with a different message in each release.
 #[test]
 fn somebody_elses_new_role_in_etcd_ends_no_login() {
     let tokens = "--auth-token=jwt,pub-key={dir}/jwt.pub,priv-key={dir}/jwt.key,sign-method=RS256,ttl=10m";
@@ -372,7 +374,7 @@ fn somebody_elses_new_role_in_etcd_ends_no_login() {
         let runtime = runtime();
         let store = runtime.block_on(async {
             let store = open(with_login(etcd.urls()));
-            // Logins are switched on while it is at work.
+            // Authentication is enabled while the client is in use.
             surely_first(&store, &beat_of("h1")).await;
             store
         });
@@ -413,7 +415,7 @@ fn a_restored_store_counts_on_by_one_word_whichever_cluster_it_is() {
             assert!(old < seen && (old == 0) == token.is_some(), "{old} after {seen}");
             let raised = other.raise(seen).await;
             assert!(matches!(raised, Answer::Done(revision) if revision > seen), "{raised:?}");
-            // Whoever has not read it since is refused, and reads it.
+            // A client that has not reread the state is refused until it does.
             assert!(!matches!(one.commit(put(&[(&key, before)], &key, 1), true).await, Answer::Done(_)));
             let now = read(&one).await;
             assert!(now.revision > seen, "{now:?} after {seen}");
@@ -423,7 +425,7 @@ fn a_restored_store_counts_on_by_one_word_whichever_cluster_it_is() {
             let done = one.commit(put(&[(&key, at)], &key, 7), false).await;
             let Answer::Done(done) = done else { panic!("{done:?}") };
             assert_eq!(until(&mut watch, done).await.len(), 1);
-            // One that begins now counts alike.
+            // A new client sees the same revisions.
             assert_eq!(read(&open(settings(etcd.urls()))).await.revision, done);
         });
     }
@@ -434,8 +436,12 @@ fn openssl(dir: &Path, args: &[&str]) {
     assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
 }
 
-/// An authority, a server for 127.0.0.1 and clients, made by openssl: one as every tool makes it, with a common name, one without,
-/// and one of version 1; and a server that is its own authority.
+/// Creates test certificates with openssl:
+///
+/// * two CAs, and a server certificate for 127.0.0.1;
+/// * a client certificate with a common name, as most tools create it, one without, and one of X.509 version
+///   1;
+/// * a self-signed server certificate.
 fn certificates(dir: &Path) {
     let openssl = |args: &[&str]| openssl(dir, args);
     let key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-days", "30"];
@@ -502,7 +508,7 @@ fn certificates(dir: &Path) {
     openssl(&[&["req", "-x509"], &key[..], &alone].concat());
 }
 
-/// A store that is asked with these certificates.
+/// Opens a store that connects with these certificates.
 fn by_tls(etcd: &Etcd, [ca, certificate, key]: [&str; 3], settings: Settings) -> Client {
     let [ca, certificate, key] = [ca, certificate, key].map(|name| Some(etcd.file(name)));
     open(Settings { tls: Some(tls::Files { ca, certificate, key }), ..settings })
@@ -563,14 +569,15 @@ fn certificates_and_passwords_are_renewed_while_the_store_is_at_work() {
     let node = beat_of("h1");
     runtime.block_on(surely_first(&store, &node));
 
-    // etcd takes nobody with a common name beside a login.
+    // etcd rejects a certificate with a common name when a login is used.
     renew(&etcd, "client.pem", "client.key");
     etcd.kill(0);
     runtime.block_on(async { while store.read().await.is_ok() {} });
     etcd.start(0);
     runtime.block_on(surely(&store, &node, 2, true));
 
-    // Another authority, which etcd begins to trust with its next start. It is a client of its own, too.
+    // Switch to another CA, which etcd trusts after its next start. etcd is also its own client, so its
+    // certificate is trusted too.
     renew(&etcd, "nameless.moved", "nameless.key");
     let trusted =
         ["other.pem", "server.pem"].map(|name| std::fs::read(etcd.file(name)).expect("a certificate"));
@@ -602,14 +609,14 @@ fn certificates_are_taken_as_sites_make_them() {
     ];
     let etcd = Etcd::prepared(1, "https", &flags, |dir| {
         certificates(dir);
-        // What etcdctl is to trust.
+        // `ca.pem` is what etcdctl trusts.
         std::fs::rename(dir.join("ca.pem"), dir.join("authority.pem")).expect("a file can be renamed");
         let both = ["self.pem", "authority.pem"].map(|name| std::fs::read_to_string(dir.join(name)));
         let both: String = both.into_iter().map(|text| text.expect("a certificate")).collect();
         std::fs::write(dir.join("ca.pem"), both).expect("a file can be written");
     });
     runtime().block_on(async {
-        // A server that is its own authority, and a client's certificate without any extension.
+        // Use a self-signed server certificate, and a client certificate without extensions.
         let store = by_tls(&etcd, ["self.pem", "old.pem", "client.key"], patient(etcd.urls()));
         surely_first(&store, &beat_of("h1")).await;
         let other = by_tls(&etcd, ["other.pem", "old.pem", "client.key"], patient(etcd.urls()));
@@ -663,7 +670,7 @@ fn a_full_store_is_away_and_says_what_helps() {
             assert_eq!(store.commit(put(&[], &beat_of("h1"), 2), beat).await, Answer::Unknown);
             assert!(fault(&store).contains("etcdctl alarm disarm"), "{}", fault(&store));
         }
-        // It can still be read.
+        // A full etcd can still be read.
         let now = read(&store).await.revision;
         etcd.ctl(&["compact", &now.to_string()]);
         etcd.ctl(&["defrag"]);
@@ -677,17 +684,17 @@ fn a_full_store_is_away_and_says_what_helps() {
 fn a_member_of_another_cluster_is_not_believed() {
     let (etcd, other) = (Etcd::of(1), Etcd::of(1));
     runtime().block_on(async {
-        // No more than half of them say the same.
+        // Neither cluster has a majority of the members.
         let error = refusal(&open(patient(vec![etcd.url(0), other.url(0)]))).await;
         assert!(error.contains("to different etcd clusters"), "{error}");
-        // The same member by two names, and a stranger.
+        // Configure the same member under two names, and a member of the other cluster.
         let twice = etcd.url(0).replace("127.0.0.1", "localhost");
         let store = open(patient(vec![other.url(0), etcd.url(0), twice]));
         surely_first(&store, &beat_of("h1")).await;
         for n in 2..20 {
             surely(&store, &beat_of("h1"), n, true).await;
         }
-        // The stranger may take its time to say who it is.
+        // The foreign member may be slow to report its cluster ID.
         let known = async {
             while !fault(&store).contains("to another etcd cluster") {
                 surely(&store, &beat_of("h1"), 20, true).await;
@@ -700,7 +707,7 @@ fn a_member_of_another_cluster_is_not_believed() {
 
 #[test]
 fn leadership_is_known_and_moved() {
-    // Nobody else is elected meanwhile because the machine is busy.
+    // Long timeouts keep a busy machine from causing an election.
     let etcd = Etcd::with(3, "http", &["--heartbeat-interval=500", "--election-timeout=5000"]);
     runtime().block_on(async {
         let store = open(patient(etcd.urls()));
@@ -711,7 +718,7 @@ fn leadership_is_known_and_moved() {
         let leads = |store: &Client| -> Vec<String> {
             store.members().into_iter().filter(|seat| seat.leads).map(|seat| seat.member).collect()
         };
-        // What was asked before may be answered later; the next answers tell of another term.
+        // Responses to earlier requests may still arrive. Later responses show the new Raft term.
         let becomes_known = async |leader: &str| {
             let tried = async {
                 while leads(&store) != [leader] {
@@ -722,7 +729,7 @@ fn leadership_is_known_and_moved() {
             timeout(wait::timeout(), tried).await.expect("the new leader becomes known");
         };
         becomes_known(&to).await;
-        // Moved behind its back.
+        // Another client transfers the leadership.
         let behind = etcd.url((etcd.leader() + 1) % 3);
         open(patient(etcd.urls())).lead(&behind).await.expect("it is moved");
         becomes_known(&behind).await;
@@ -730,7 +737,8 @@ fn leadership_is_known_and_moved() {
     });
 }
 
-/// Three nodes: each beat is one small write as long as it is answered within a quarter of the time between two.
+/// With three nodes, each heartbeat is a single write as long as it is answered within a quarter of the
+/// interval.
 #[test]
 fn in_calm_a_beat_is_one_small_write() {
     let etcd = Etcd::of(3);
@@ -739,7 +747,7 @@ fn in_calm_a_beat_is_one_small_write() {
         for (node, store) in stores.iter().enumerate() {
             surely_first(store, &beat_of(&format!("h{node}"))).await;
         }
-        // All members get to be known as good.
+        // Send heartbeats until all members are known to be healthy.
         for n in 0..9 {
             for (node, store) in stores.iter().enumerate() {
                 surely(store, &beat_of(&format!("h{node}")), n, true).await;
@@ -755,7 +763,8 @@ fn in_calm_a_beat_is_one_small_write() {
                         surely(store, &beat_of(&format!("h{node}")), n, true).await;
                     }
                 }
-                // A busy machine makes one or another late; three times as many, always, would be blind hedging.
+                // A busy machine delays some heartbeats, which are then hedged. Sending every heartbeat to
+                // all members would triple the count.
                 if asked() - before < BEATS * 3 * 2 {
                     return;
                 }

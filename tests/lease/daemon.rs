@@ -1,4 +1,4 @@
-//! The daemon of the test.
+//! The minimal daemon for the lease tests.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -23,7 +23,7 @@ struct Daemon {
     number: u64,
 }
 
-/// One line of the log.
+/// Appends a line to the log.
 fn log(dir: &Path, line: &str) {
     let mut file = File::options().create(true).append(true).open(dir.join("log")).expect("a file");
     file.write_all(format!("{line}\n").as_bytes()).expect("written");
@@ -73,7 +73,7 @@ impl Daemon {
         let mut next = tokio::time::Instant::now();
         loop {
             tokio::select! {
-                // What the lease has said is read before the end of the signals, which comes behind it.
+                // Lease events have priority, because the signal channel closes only after the last of them.
                 biased;
                 Some(event) = events.recv() => match event {
                     LeaseEvent::Armed { number, .. } => {

@@ -1,8 +1,15 @@
-//! Who guards whom, with a real keeper and a daemon that is a cluster's in little: it arms a deadline, and the next one
-//! when the keeper has answered. Run without arguments this program is the test, as `keeper DIR` the keeper, as
-//! `daemon DIR` the daemon, as `stage ...` what stands before an isolated service.
+//! Tests how the keeper and the daemon enforce the lease and monitor each other. The keeper is real. The
+//! daemon is minimal: it arms a deadline, and arms the next one when the keeper has responded.
 //!
-//! The test puts lines into the file `orders`; the daemon carries them out and writes what it hears into `log`.
+//! The arguments select the program's role:
+//!
+//! * none: the test;
+//! * `keeper DIR`: the keeper;
+//! * `daemon DIR`: the daemon;
+//! * `stage ...`: the helper that sets up an isolated service.
+//!
+//! The test writes commands to the file `orders`. The daemon runs them and writes the resulting events to
+//! `log`.
 
 #![allow(clippy::disallowed_methods, reason = "a test starts programs and waits")]
 #![allow(clippy::expect_used, reason = "a test")]
@@ -29,7 +36,7 @@ fn main() -> ExitCode {
         ["keeper", dir] => keeper(dir),
         ["daemon", dir] => daemon::run(Path::new(dir)),
         ["stage", ..] => {
-            // As the program does.
+            // The real program does this too.
             woodward_keeper::first::unblock();
             woodward::os::stage::enter(std::env::args_os().skip(2))
         }
@@ -75,7 +82,7 @@ fn keeper(dir: &str) -> ExitCode {
     woodward_keeper::run(config).into()
 }
 
-// ---- the test's side ------------------------------------------------------------------------------------------------
+// The test harness.
 
 struct Bed {
     dir: PathBuf,
@@ -99,7 +106,7 @@ impl Bed {
         command.arg("keeper").arg(dir).stderr(errors).spawn().expect("a keeper")
     }
 
-    /// Whole ones: the last may just be written.
+    /// Returns the complete lines of the log. The last line may still be being written.
     fn lines(&self) -> Vec<String> {
         let text = fs::read_to_string(self.dir.join("log")).unwrap_or_default();
         text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n')).map(str::to_owned).collect()
@@ -118,7 +125,8 @@ impl Bed {
         }
     }
 
-    /// Waits for a line that begins with the first and has the second in it; what is behind the first.
+    /// Waits for a line that begins with `start` and contains `with`. Returns the rest of the line after
+    /// `start`.
     fn line(&self, start: &str, with: &str) -> String {
         self.wait(&format!("{start}...{with}"), |lines| {
             let mut found = lines.iter().filter(|line| line.contains(with));
@@ -130,7 +138,7 @@ impl Bed {
         self.wait(what, |_| condition().then_some(()));
     }
 
-    /// Gives orders; they are carried out when this returns.
+    /// Sends commands to the daemon and waits until it has run them.
     fn tell(&self, orders: &str) {
         let (new, place) = (self.dir.join("orders.new"), self.dir.join("orders"));
         fs::write(&new, orders).expect("a file");
@@ -148,13 +156,14 @@ impl Bed {
         last.and_then(|pid| pid.parse().ok()).expect("a process id")
     }
 
-    /// Those of the group that only end when they are killed: a shell on its way to them may still end by itself.
+    /// Returns the group's `sleep` processes, which exit only when they are killed. The shells that start
+    /// them may exit by themselves.
     fn sleepers(&self) -> Vec<i32> {
         let name = |pid: &i32| fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
         self.processes().into_iter().filter(|pid| name(pid) == "sleep\n").collect()
     }
 
-    /// Everything of the group, by its control group.
+    /// Returns all processes in the group's cgroup.
     fn processes(&self) -> Vec<i32> {
         let root = self.line("root ", "");
         let mut todo = vec![PathBuf::from(root).join("db")];
@@ -192,11 +201,12 @@ impl Drop for Bed {
 }
 
 fn kill(pid: i32, signal: i32) {
-    // SAFETY: a process this test has started.
+    // SAFETY: the test has started this process.
     unsafe { libc::kill(pid, signal) };
 }
 
-/// Neither a zombie nor one that the kernel has begun to take away: its control group may count as empty before it is one.
+/// Returns whether a process exists and is neither a zombie nor exiting. Its cgroup may count as empty before
+/// it has become a zombie.
 fn is_there(pid: i32) -> bool {
     const PF_EXITING: u64 = 4;
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
@@ -205,11 +215,11 @@ fn is_there(pid: i32) -> bool {
     !matches!(fields[0], "Z" | "X") && flags.is_some_and(|flags| flags & PF_EXITING == 0)
 }
 
-/// Forks away into sessions of their own, and minds no signal that can be minded.
+/// A script that forks children into their own sessions and ignores SIGTERM and SIGHUP.
 const CLINGS: &str =
     "trap '' TERM HUP; (setsid sh -c 'setsid sleep 1000 & sleep 1000' &); while :; do sleep 1000; done";
 
-// ---- the tests ------------------------------------------------------------------------------------------------------
+// The tests.
 
 fn a_daemon_that_is_back_in_time_has_lost_nothing() {
     let bed = Bed::new("back");
@@ -223,7 +233,7 @@ fn a_daemon_that_is_back_in_time_has_lost_nothing() {
         bed.until("another daemon", || bed.daemon() != daemon);
         bed.line(&format!("armed by {} ", bed.daemon()), "");
     }
-    // Beyond the deadline that the first one has armed.
+    // Wait until after the deadline that the first daemon armed.
     let beats = bed.lines().len();
     bed.until("many beats", || bed.lines().len() > beats + 15);
     assert!(is_there(service));
@@ -243,7 +253,7 @@ fn a_daemon_that_is_stopped_loses_everything_at_the_deadline() {
     assert!(is_there(other));
     kill(bed.daemon(), libc::SIGCONT);
     bed.line("fired 1", "");
-    // Told before the end of what was killed, and by word before that.
+    // The `on_fired` callback must run before the exits of the killed processes are reported.
     let lines = bed.lines();
     let at = |what: &str| lines.iter().position(|l| l.starts_with(what)).unwrap_or(usize::MAX);
     bed.line("ended db/s ", "");
@@ -267,7 +277,7 @@ fn a_keeper_that_does_not_wake_is_killed_after_what_it_guards() {
     bed.tell(&format!("begin 1 5000\nbind db\nbeat 1 5000\nlaunch bound db/s {CLINGS}"));
     let service = bed.pid("db/s");
     bed.until("those it has started", || bed.processes().len() >= 4);
-    // No SIGCONT wakes what a control group has frozen.
+    // SIGCONT cannot wake a process that its cgroup has frozen.
     let group = PathBuf::from(bed.line("root ", "")).with_file_name(format!("frozen-{}", std::process::id()));
     fs::create_dir(&group).expect("a control group");
     fs::write(group.join("cgroup.procs"), bed.keeper.id().to_string()).expect("the keeper in it");
@@ -338,7 +348,7 @@ fn what_an_earlier_keeper_left_behind_is_swept() {
 fn an_isolated_service_stops_ends_and_is_ready_like_any_other() {
     let bed = Bed::new("inside");
     bed.tell("begin 1 60000\nbind db\nbeat 1 60000");
-    // Its own number is small, and /proc is that of the namespace.
+    // The service has a low PID, and `/proc` shows only its namespace.
     let says = bed.dir.join("says");
     bed.tell(&format!(
         "launch isolated db/a echo $$ $(ls -d /proc/[0-9]* | wc -l) > {}; exit 7",
@@ -350,7 +360,7 @@ fn an_isolated_service_stops_ends_and_is_ready_like_any_other() {
     assert!(matches!(numbers[..], [2, 2..=6]), "{output}");
     bed.tell("launch isolated db/b kill -SEGV $$; sleep 1000");
     bed.line("ended db/b ", "Signal(11)");
-    // A signal to the main process arrives once, whether there is a handler or not.
+    // A signal to the main process arrives exactly once, with or without a handler.
     let counts = bed.dir.join("counts");
     let script = format!(
         "trap 'echo got >> {0}' USR1; trap 'exit 3' TERM; : > {0}; while :; do sleep 0.01; done",
@@ -395,7 +405,7 @@ fn a_watchdog_is_given_to_the_keeper_while_something_is_bound() {
     let bed = Bed::new("watchdog");
     let path = bed.dir.join("device");
     let name = CString::new(path.to_str().expect("a path")).expect("no zero byte");
-    // SAFETY: a C string.
+    // SAFETY: `name` is a valid C string.
     assert_eq!(unsafe { libc::mkfifo(name.as_ptr(), 0o600) }, 0);
     let mut options = File::options();
     let mut device =

@@ -1,5 +1,6 @@
-//! The public names of all modules of a release, used by a program that was written for it: `library.rs` in its folder, made
-//! of what rustdoc told of it then. That it compiles is the test: `cargo test --test library --no-run`.
+//! Checks that the public names of each release still exist. The `library.rs` in a release's directory was
+//! generated from its rustdoc output and uses all of them. The test is that it compiles:
+//! `cargo test --test library --no-run`.
 
 #[rustfmt::skip]
 #[path = "2723e97/library.rs"]

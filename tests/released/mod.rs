@@ -1,8 +1,10 @@
-//! What a release stored and offered goes on working. Each folder in `tests/released` is one release, named by its commit;
-//! its README says how one is made and what to do when a stored format changes. What is added breaks nothing here, what is
-//! lost or changed does, and is named.
+//! Backward compatibility tests: everything that a release stored or offered must keep working.
+//!
+//! Each directory in `tests/released` holds one release and is named after its commit. The README there
+//! explains how to add one, and what to do when a stored format changes. Additions never fail these tests.
+//! Anything that is removed or changed does, and is named in the failure.
 
-/// A program that uses everything of `woodward::embed`; that it compiles is the test.
+/// A program that uses all of `woodward::embed`. The test is that it compiles.
 #[rustfmt::skip]
 #[path = "2723e97/embed.rs"]
 mod embed_of_2723e97;
@@ -21,12 +23,12 @@ use std::path::{Path, PathBuf};
 
 use crate::support::bed::repository;
 
-/// The folder that `tests/released/make` is writing; else the rules are checked.
+/// Returns the directory that `tests/released/make` is recording, or `None` in a normal test run.
 fn making() -> Option<PathBuf> {
     std::env::var_os("WOODWARD_RELEASE").map(|name| repository("tests/released").join(name))
 }
 
-/// The folders of all releases.
+/// Returns the directories of all releases.
 fn releases() -> Vec<PathBuf> {
     let entries = fs::read_dir(repository("tests/released")).expect("the releases can be listed");
     let mut folders: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
@@ -36,7 +38,8 @@ fn releases() -> Vec<PathBuf> {
     folders
 }
 
-/// Returns the folders of the releases that have `file`. Releases older than a feature have no file for it.
+/// Returns the directories of the releases that have `file`. Releases older than a feature have no file for
+/// it.
 fn releases_with(file: &str) -> Vec<PathBuf> {
     let folders: Vec<PathBuf> =
         releases().into_iter().filter(|release| release.join(file).exists()).collect();
@@ -44,7 +47,7 @@ fn releases_with(file: &str) -> Vec<PathBuf> {
     folders
 }
 
-/// The name of a release.
+/// Returns the name of a release.
 fn name(release: &Path) -> String {
     release.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
@@ -58,12 +61,12 @@ fn write(file: &Path, text: &str) {
     fs::write(file, text).expect("a file of a release can be written");
 }
 
-/// Fails with everything that is broken.
+/// Fails with a list of all incompatibilities, if there are any.
 fn none_broken(broken: &[String]) {
     assert!(broken.is_empty(), "broken, {} in all:\n{}", broken.len(), broken.join("\n"));
 }
 
-/// Files and links below a folder with their paths in it; no pipes.
+/// Returns the regular files and symlinks below `folder`, keyed by relative path.
 fn files(folder: &Path) -> BTreeMap<PathBuf, PathBuf> {
     let (mut found, mut open) = (BTreeMap::new(), vec![folder.to_owned()]);
     while let Some(at) = open.pop() {

@@ -1,5 +1,5 @@
-//! What a release offered: verbs and flags, settings, keys of trees, addresses of the socket with the fields of their
-//! answers, exit codes, and what its trees mean.
+//! Checks the interfaces of each release: commands and flags, settings, tree file keys and their meaning, API
+//! endpoints and their response fields, and exit codes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
@@ -13,9 +13,9 @@ use woodward::tree::{self, Options};
 use super::{making, name, none_broken, read, releases, write};
 use crate::support::bed::{Bed, kill, program, repository};
 
-// ---- verbs and flags
+// Commands and flags.
 
-/// Verbs that no help lists, and that scripts, units and keepers call.
+/// Commands that the help does not list, but that scripts, units and keepers call.
 const HIDDEN: [&str; 4] = ["daemon", "attend", "trial", "generator"];
 
 #[test]
@@ -48,7 +48,8 @@ fn the_help_yields_the_commands_and_flags_for_the_next_release() {
     assert_eq!(commands.find(|line| is_taken(line).is_err()), None);
 }
 
-/// Nothing is done: the help comes before it, and a flag that is not known comes before the help.
+/// Checks that a command line is accepted, without running it. `--help` prevents the run, but an unknown flag
+/// is still reported first.
 fn is_taken(line: &str) -> Result<(), String> {
     let words =
         line.split(' ').map(|word| word.strip_suffix("=…").map_or(word.into(), |flag| format!("{flag}=x")));
@@ -56,14 +57,15 @@ fn is_taken(line: &str) -> Result<(), String> {
     let help = (line.rsplit(' ').next() != Some("help")).then_some("--help");
     let output = Command::new(program()).args(words).args(help).output().expect("the program can be started");
     let text = String::from_utf8_lossy(&output.stderr);
-    // `x` is no value for many a flag or argument.
+    // The placeholder `x` is not a valid value for many flags and arguments.
     if output.status.success() || line.ends_with(['…', 'x']) && text.contains("invalid value") {
         return Ok(());
     }
     Err(text.lines().next().unwrap_or_default().to_owned())
 }
 
-/// A line for this verb, for each of its flags, with each of its words if only some are taken, and for verbs below it.
+/// Adds lines for the command `verb`, for each of its flags (once per value if the values are fixed), and for
+/// its subcommands.
 fn offers(verb: &mut Vec<String>, lines: &mut BTreeSet<String>) {
     let output = Command::new(program()).args(&*verb).arg("-h").output().expect("the program can be started");
     let text = String::from_utf8(output.stdout).expect("help is text");
@@ -71,7 +73,7 @@ fn offers(verb: &mut Vec<String>, lines: &mut BTreeSet<String>) {
     if !verb.is_empty() {
         lines.insert(verbs.trim_end().to_owned());
     }
-    // Behind `--` stands what is executed.
+    // What follows `--` is the command to execute.
     let usage = text.lines().find(|line| line.starts_with("Usage:")).unwrap_or_default();
     let usage = usage.split("-- ").next().unwrap_or_default();
     // The program's own help lists its commands under several headings.
@@ -116,7 +118,7 @@ fn offers(verb: &mut Vec<String>, lines: &mut BTreeSet<String>) {
     }
 }
 
-// ---- settings
+// Settings.
 
 #[test]
 fn every_setting_of_a_release_is_still_read() {
@@ -150,7 +152,7 @@ fn every_setting_of_a_release_is_still_read() {
     none_broken(&broken);
 }
 
-// ---- keys of trees
+// Tree file keys.
 
 #[test]
 fn every_key_of_a_tree_of_a_release_is_still_known() {
@@ -176,8 +178,8 @@ fn every_key_of_a_tree_of_a_release_is_still_known() {
     none_broken(&broken);
 }
 
-/// `child[].stop.signal string` and `restart = "permanent"` for everything that a schema lets stand in a tree. A definition
-/// within itself is looked at once.
+/// Adds a line like `child[].stop.signal string` or `restart = "permanent"` for everything that the schema
+/// allows. A recursive definition is expanded only once.
 fn keys(schema: &Value, root: &Value, at: &str, within: &mut Vec<String>, words: &mut BTreeSet<String>) {
     if let Some(reference) = schema["$ref"].as_str() {
         if !within.iter().any(|open| open == reference) {
@@ -210,7 +212,7 @@ fn keys(schema: &Value, root: &Value, at: &str, within: &mut Vec<String>, words:
     }
 }
 
-// ---- what trees mean
+// The meaning of tree files.
 
 #[test]
 fn trees_of_a_release_still_mean_the_same() {
@@ -258,13 +260,14 @@ fn trees_of_a_release_still_mean_the_same() {
     none_broken(&broken);
 }
 
-/// A plan without indentation and lone brackets.
+/// Strips indentation and lines with only brackets from a plan's `Debug` text.
 fn told(plan: &str) -> String {
     let lines = plan.lines().map(str::trim).filter(|line| line.contains(|c: char| c.is_alphanumeric()));
     lines.map(|line| format!("{line}\n")).collect()
 }
 
-/// The first line that is not in `today`, in this order; lines may have come between.
+/// Describes the first line of `kept` that is missing from `today`. The order must be the same, but `today`
+/// may have additional lines.
 fn first_lost(kept: &str, today: &str) -> Option<String> {
     let mut lines = today.lines();
     let mut before = "";
@@ -277,9 +280,9 @@ fn first_lost(kept: &str, today: &str) -> Option<String> {
     None
 }
 
-// ---- the socket, and verbs for programs
+// The API and the commands with JSON output.
 
-/// Something of every kind that a row may say.
+/// A tree that produces every kind of status field.
 const TREE: &str = r#"
 id = "t"
 intensity = 100
@@ -313,7 +316,7 @@ id      = "held"
 command = ["sleep", "1000"]
 "#;
 
-/// What is asked in this order.
+/// The requests and commands to record, in this order.
 const ASKED: &[&str] = &[
     "POST /v1/hold?path=held&text=measuring&for=1h",
     "POST /v1/stop?path=second&text=maintenance",
@@ -390,14 +393,14 @@ fn every_answer_of_a_release_has_its_fields_still() {
     bed.stop();
 }
 
-/// All objects of an answer: one, an array, or one a line.
+/// Sends a request or runs a command, and returns all JSON values in the response.
 fn answer(bed: &Bed, asked: &str) -> Vec<Value> {
     let words: Vec<&str> = asked.split(' ').collect();
     let text = match words[..] {
         ["woodward", ref verb @ ..] => bed.ask(verb),
         [method, address] => {
             let mut stream = UnixStream::connect(bed.socket()).expect("woodward listens");
-            // Of 1.0, so that the end of the connection is the end of the answer.
+            // With HTTP/1.0, the response ends when the connection closes.
             write!(stream, "{method} {address} HTTP/1.0\r\nhost: woodward\r\ncontent-length: 0\r\n\r\n")
                 .expect("it reads");
             let mut text = String::new();
@@ -411,11 +414,11 @@ fn answer(bed: &Bed, asked: &str) -> Vec<Value> {
     values.unwrap_or_else(|error| panic!("{asked}: {error}: {text}"))
 }
 
-/// Each field by its place in the answer, with the kinds of value it has there.
+/// Returns the path of each field in the response, with the JSON types that occur there.
 fn shape(values: &[Value]) -> BTreeMap<String, BTreeSet<String>> {
     fn look(value: &Value, at: &str, shape: &mut BTreeMap<String, BTreeSet<String>>) {
         let kind = match value {
-            // Whether there is a value is another thing every time.
+            // Null has no type here, because whether a field is null varies between runs.
             Value::Null => None,
             Value::Bool(_) => Some("boolean"),
             Value::Number(_) => Some("number"),
@@ -436,9 +439,10 @@ fn shape(values: &[Value]) -> BTreeMap<String, BTreeSet<String>> {
     found
 }
 
-// ---- exit codes
+// Exit codes.
 
-/// Command lines in the order they are given, each in a situation: nothing runs, a tree is up, one of it is stopped.
+/// The command lines to record, in order, for three situations: nothing runs, a tree is up, and one of its
+/// services is stopped.
 const ENDS: &[(&str, &[&str])] = &[
     (
         "alone",
@@ -549,7 +553,7 @@ fn every_verb_of_a_release_ends_with_its_code_still() {
     none_broken(&broken);
 }
 
-/// How these command lines end, one after the other in one directory.
+/// Runs the command lines in order in one directory, and returns the exit code of each.
 fn ends<'a>(asked: impl Iterator<Item = (&'a str, &'a str)>) -> Vec<(&'a str, &'a str, i32)> {
     let mut bed = Bed::new();
     let service = |id| format!("[[child]]\nid = \"{id}\"\ncommand = \"sleep 1000\"\n");
@@ -566,7 +570,7 @@ fn ends<'a>(asked: impl Iterator<Item = (&'a str, &'a str)>) -> Vec<(&'a str, &'
             runs = true;
         }
         let mut command = bed.command();
-        // Who looks for the daemons of this host meanwhile is not to find one of these.
+        // A separate runtime directory keeps other tests from discovering these daemons.
         command.env("WOODWARD_RUNTIME_DIRECTORY", bed.path().join("runtime"));
         command.args(line.split(' ').filter(|word| !word.is_empty()));
         if line.starts_with("run ") && !line.contains(" -- ") {

@@ -1,4 +1,4 @@
-//! What nodes of a release left in the register of their cluster.
+//! Checks that the cluster state which a release wrote to etcd can still be used.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::support::bed::{Bed, kill};
 use crate::support::daemon::daemon_pid;
 use crate::support::etcd::Etcd;
 
-/// A value of every kind, with everything it may say.
+/// Returns a value of every kind, with all optional fields set.
 fn every_kind() -> Vec<(Key, Value)> {
     let order = || Order { by: "ana".into(), text: Some("memory".into()) };
     let why = [
@@ -86,7 +86,7 @@ fn every_value_of_the_register_of_a_release_is_still_understood() {
             serde_json::from_str(&read(&release.join("values.json"))).expect("values are JSON");
         for (key, value) in kept {
             match prefix.read(key.as_bytes(), value.to_string().as_bytes()) {
-                // Written again it says the same, and maybe more.
+                // Encoding the value again must keep all its fields, and may add more.
                 Ok((_, read)) => {
                     let again = serde_json::from_str(&codec::value(&read)).expect("JSON");
                     if !is_within(&value, &again) {
@@ -109,7 +109,7 @@ fn is_within(kept: &Json, today: &Json) -> bool {
     }
 }
 
-/// A group of two nodes, of which one is drained. The right to run outlives a busy machine's pauses.
+/// A group with two nodes, one of which the test drains. Its lease outlasts the pauses of a busy machine.
 const GROUP: &str = r#"
 id = "g"
 [failover]

@@ -1,6 +1,8 @@
-//! What a release left on the disk: a run that was killed with its services going on, one that was stopped, and units
-//! that were installed. Boot, namespace and process numbers are another thing on every host and in every test; they are
-//! put in their places.
+//! Checks what a release left on disk: a killed run whose services keep running, a stopped run, and installed
+//! units.
+//!
+//! The boot ID, the PID namespace and the PIDs differ on every host and in every run, so the tests patch them
+//! in.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -17,7 +19,8 @@ use crate::support::bed::{Bed, kill};
 use crate::support::daemon::daemon_pid;
 use crate::systemd::Systemd;
 
-/// One that was restarted, one that somebody stopped, one that is held, one that comes behind them.
+/// A tree with one service that is restarted, one that is stopped, one that is held, and a nested one after
+/// them.
 const TREE: &str = r#"
 id = "t"
 intensity = 100
@@ -43,10 +46,11 @@ strategy = "rest_for_one"
   command = ["sleep", "1000"]
 "#;
 
-/// Where the directory of the run stands in what is kept.
+/// The placeholder for the run's directory in the recorded files.
 const HERE: &str = "/run/kept";
 
-/// Stops a run as it was left by `left`, and keeps it.
+/// Runs the tree, ends it as `left` says (`killed` or `stopped`), and saves its state in the release's
+/// directory.
 fn keep(release: &Path, left: &str) {
     let mut bed = Bed::new();
     let file = bed.write("t.toml", TREE);
@@ -88,7 +92,7 @@ fn keep(release: &Path, left: &str) {
                 text.replace(&bed.path().display().to_string(), HERE).replace(&host, "\"host\":\"gas01\"");
             bytes = text.into_bytes();
         } else if name.ends_with("keeper.tab") {
-            // Nearly all of it is a hole.
+            // The file is almost entirely sparse, so only its length and its start are saved.
             super::write(&target.with_extension("length"), &format!("{}\n", bytes.len()));
             bytes.truncate(bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1));
         }
@@ -97,7 +101,7 @@ fn keep(release: &Path, left: &str) {
     }
 }
 
-/// Puts what a release left into a bed, as if it had been this boot.
+/// Copies a release's saved state into the harness, as if it had been written during this boot.
 fn unpack(bed: &Bed, left: &Path) {
     let boot = read(Path::new("/proc/sys/kernel/random/boot_id"));
     let old = read(&left.join("t/run/facts.boot"));
@@ -245,15 +249,15 @@ fn units_that_a_release_installed_are_known_as_its_own() {
     }
 }
 
-/// `keeper.tab` as `woodtab1` has it.
+/// Patches `keeper.tab` in the format `woodtab1`.
 mod table {
     use super::*;
 
     const HEADER: usize = 4096;
     const RECORD: usize = 328;
 
-    /// Starts a process for each service that lived, and notes it in the place of the old one. The daemon's place is
-    /// cleared: nobody may be taken for it.
+    /// Starts a process for each service that was running, and writes it into the table in place of the old
+    /// one. The daemon's entry is cleared, so that no process is mistaken for it.
     pub fn live_again(bed: &Bed, file: &Path, length: u64) -> BTreeMap<String, (Child, u64)> {
         let mut bytes = fs::read(file).expect("the table can be read");
         assert!(bytes.starts_with(b"woodtab1"), "this test knows no other table");
@@ -281,7 +285,8 @@ mod table {
             let mut put = |at: usize, value: &[u8]| bytes[newer + at..][..value.len()].copy_from_slice(value);
             put(16, &before.to_ne_bytes());
             put(24, &now().to_ne_bytes());
-            // Known by the time of its start: a number of its pidfd is not on every kernel.
+            // Identify the process by its start time, because not every kernel gives a pidfd a unique inode
+            // number.
             put(32, &0u64.to_ne_bytes());
             put(48, &(service.id() as i32).to_ne_bytes());
             let sum =
@@ -298,7 +303,7 @@ mod table {
         services
     }
 
-    /// Nanoseconds of the boot clock.
+    /// Returns the boot clock in nanoseconds.
     fn now() -> u64 {
         let now = clock_gettime(ClockId::CLOCK_BOOTTIME).expect("there is such a clock");
         now.tv_sec() as u64 * 1_000_000_000 + now.tv_nsec() as u64
@@ -316,11 +321,11 @@ mod table {
     }
 }
 
-/// The journal of the run state: records of a length, a sum and JSON.
+/// Patches the state log, whose records consist of a length, a checksum and JSON.
 mod journal {
     use super::*;
 
-    /// Its first record says of which boot it is.
+    /// Rewrites the first record, which names the boot, so that it refers to this boot.
     pub fn of_this_boot(file: &Path) {
         let bytes = fs::read(file).expect("the journal can be read");
         let length = u32::from_le_bytes(bytes[..4].try_into().expect("four bytes")) as usize;
@@ -343,7 +348,8 @@ mod journal {
     }
 }
 
-/// Its helpers are taken away beneath them, and the next crash is counted by the account of today.
+/// The release's helper units are removed while its services run, and the next crash counts against the
+/// current restart budget.
 #[test]
 fn units_of_a_release_that_run_go_on_when_today_s_are_installed() {
     for release in releases() {

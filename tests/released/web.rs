@@ -17,7 +17,8 @@ health  = { exec = "true", every = "100ms" }
 reload  = { signal = "SIGCONT" }
 "#;
 
-/// The requests that `tests/released/make` records, in this order. The tree is in no cluster, so those routes answer with an error.
+/// The requests that `tests/released/make` records, in this order. The tree is not in a cluster, so the
+/// cluster routes respond with an error.
 const REQUESTS: &str = "GET /, GET /session, GET /metrics, GET /changes, GET /v1/status, GET /v1/status/t/a, GET /v1/show/t/a, \
     GET /v1/why?path=a, GET /v1/up, GET /v1/events?n=1, GET /v1/logs?n=1, GET /v1/availability, GET /v1/stretches, GET /v1/usage, \
     GET /v1/cluster, GET /v1/cluster/foresee?dead=n, POST /v1/stop?path=a&text=x, POST /v1/start?path=a, \

@@ -178,7 +178,7 @@ fn faulty_agents(sheet: &Sheet, style: Style) -> String {
     let mut out = String::new();
     for look in &sheet.agents {
         let Some(fault) = &look.fault else { continue };
-        let text = format!("{} could not fence {}: {fault}", look.agent, look.node);
+        let text = format!("fence agent {} failed its check for {}: {fault}", look.agent, look.node);
         for (n, line) in wrap(&text, WIDTH - 2).iter().enumerate() {
             let front =
                 if n == 0 { format!("{} ", style.paint(Colour::BoldRed, "!")) } else { "  ".to_owned() };
@@ -284,7 +284,7 @@ fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
         wrap(&text, WIDTH - 4).iter().for_each(|line| out.push_str(&format!("    {line}\n")));
     }
     if !part.differ.is_empty() {
-        let text = format!("other versions of its tree on {}", part.differ.join(", "));
+        let text = format!("its tree file differs on {}", part.differ.join(", "));
         wrap(&text, WIDTH - 4).iter().for_each(|line| out.push_str(&format!("    {line}\n")));
     }
     for candidate in &part.candidates {
@@ -302,7 +302,7 @@ fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
 pub fn not_at_work(sheet: &Sheet, part: &Part) -> Option<String> {
     let name = part.node.as_deref()?;
     if let Some(waits) = &part.waits {
-        return Some(format!("{waits}; to continue, power off {name}, then run woodward cluster confirm {name}"));
+        return Some(format!("{waits}; power off {name}, then run woodward cluster confirm {name}"));
     }
     let node = sheet.node(name)?;
     match node.state {
