@@ -23,14 +23,15 @@ const PROBATION: Duration = Duration::from_secs(10);
 /// The stage of a child's trial.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Trial {
-    /// It is not on trial.
+    /// The child is not on trial.
     #[default]
     None,
-    /// Its next start begins a trial.
+    /// The child's next start begins a trial.
     Next,
-    /// It has not come up yet. A failure parks it at once and is not counted.
+    /// The child has not come up yet. A failure parks it at once and is not counted.
     Starting,
-    /// It came up recently. It is restarted as usual, but it is parked where its supervisor would give up.
+    /// The child came up recently. It is restarted as usual, but is parked when its supervisor would
+    /// otherwise give up.
     Probation,
     /// A one-shot that the embedder has already run for this apply. Its next start succeeds without a process.
     AlreadyRun,

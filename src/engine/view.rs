@@ -1,4 +1,4 @@
-//! What can be seen of a child from outside: one [`Row`], the source of every status.
+//! The externally visible state of the children. Every status display is derived from these [`Row`]s.
 
 use crate::Engine;
 use crate::child::{ChildIx, ChildStatus};
@@ -16,70 +16,70 @@ use std::sync::Arc;
 /// The state of one child or supervisor.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Row {
-    /// Its path.
+    /// The child's path.
     pub path: PathId,
     /// The supervisor above it; `None` for a root.
     pub parent: Option<PathId>,
-    /// Of a worker, what it runs.
+    /// For a worker, the key of the program that it runs.
     pub key: Option<Key>,
-    /// The generation that runs or ran last; 0: never started.
+    /// The current or latest generation, or 0 if the child was never started.
     pub generation: Gen,
-    /// State.
+    /// The child's state.
     pub state: State,
-    /// Since when.
+    /// When the child entered its state.
     pub since: Time,
-    /// Restarts since the tree was started: every start by a restart decision (own or dragged along).
+    /// The number of restarts since the tree was started, including those caused by a sibling.
     pub restarts: u32,
-    /// How it ended last.
+    /// The last exit status.
     pub exit: Option<Exit>,
-    /// As it was judged.
+    /// The exit reason derived from `exit`.
     pub reason: Option<Reason>,
-    /// A person's hold on this very path.
+    /// The hold that an operator has set on this path itself, not on one above it.
     pub hold: Option<Hold>,
-    /// A person stopped it.
+    /// An operator has stopped the child.
     pub stopped_by_hand: bool,
-    /// It is meant to be down until an operator starts it: it has `autostart = false`, or it is temporary and its failure was
-    /// acknowledged with `stop`.
+    /// The child is meant to be down until an operator starts it: it has `autostart = false`, or it is
+    /// temporary and its failure was acknowledged with `stop`.
     pub manual: bool,
-    /// When a back-off, a parking or a deadline of readiness ends.
+    /// When the child's timer expires, such as a backoff, a parking time or a readiness timeout.
     pub next: Option<Time>,
-    /// It waits for this sibling (by dependencies).
+    /// In dependency order, the sibling that the child is waiting for.
     pub waits_for: Option<PathId>,
-    /// Of a supervisor or a child with its own limit: restarts in the window now.
+    /// For a supervisor or a child with its own limit, the number of restarts in the current window.
     pub used: u32,
 }
 
-/// A hold.
+/// A suspension of automatic restarts, set by an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hold {
-    /// Its end.
+    /// When the hold ends, or `None` if it lasts until it is released.
     pub until: Option<Time>,
 }
 
-/// States as a person sees them.
+/// The state of a child as it is shown to operators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum State {
-    /// Waits for its turn or for what it is after.
+    /// Waiting for its turn to start, or for a dependency.
     Waiting,
-    /// Started, not yet ready. A supervisor: not all of its children have been ready once.
+    /// Started but not ready yet. For a supervisor, not all of its children have been ready once.
     Starting,
     /// Up and ready.
     Up,
     /// A restart is pending.
     Backoff,
-    /// Asked or killed, not yet gone.
+    /// Asked to stop or killed, but not down yet.
     Stopping,
-    /// Down.
+    /// Not running.
     Stopped,
-    /// A one-shot that did its work, or a child that declined.
+    /// A one-shot that has finished, or a child that declined to start.
     Done,
     /// Down until an operator starts it or its retry time comes. A declared temporary child that failed is shown as parked.
     Parked,
 }
 
 impl Engine {
-    /// All rows, each supervisor before its children, in start order. Planned children of a supervisor that does not
-    /// run are among them.
+    /// Returns all rows in start order, each supervisor before its children. Includes the planned children of
+    /// supervisors that are not running.
     pub fn rows(&self) -> Vec<Row> {
         let mut rows = Vec::new();
         for c in self.children(FOREST_NODE) {
@@ -88,7 +88,8 @@ impl Engine {
         rows
     }
 
-    /// How the first essential worker of the tree `root` ended last; `None`: it has none, or it has never ended.
+    /// Returns the last exit status of the first essential worker in the tree `root`, or `None` if there is
+    /// no such worker or it has never exited.
     pub fn essential_exit(&self, root: PathId) -> Option<Exit> {
         let root_of = |mut path: PathId| {
             while self.places[path].parent != FOREST {
@@ -103,7 +104,7 @@ impl Engine {
         .exit
     }
 
-    /// One row; `None` when nobody is known there.
+    /// Returns the row of a path, or `None` if the path has no visible child.
     pub fn row(&self, id: PathId) -> Option<Row> {
         if id == FOREST || !self.places.contains(id) {
             return None;
@@ -114,9 +115,11 @@ impl Engine {
         }
     }
 
-    /// Whom a child cannot do without, nearest first: of its siblings and those of the supervisors above it, by
-    /// dependencies those it is `after`, transitively; by list, under `rest_for_one` and `one_for_all`, those that are
-    /// started before it.
+    /// Returns the children that a child depends on, nearest first: among its own siblings, and then among
+    /// the siblings of each supervisor above it.
+    ///
+    /// In dependency order these are the transitive `after` dependencies. In listed order they are the
+    /// earlier siblings, under `rest_for_one` and `one_for_all` only.
     pub fn relies_on(&self, id: PathId) -> Vec<PathId> {
         let mut found = Vec::new();
         let mut at = if self.places.contains(id) { self.places[id].child } else { None };
@@ -195,7 +198,7 @@ impl Engine {
         }
     }
 
-    /// The specification of a path, whoever is there.
+    /// Returns the specification of a path, whether or not a child exists there.
     pub(crate) fn planned_at(&self, id: PathId) -> Option<Arc<Item>> {
         match self.places[id].child {
             Some(c) => Some(self.child[c].item.clone()),
@@ -203,7 +206,7 @@ impl Engine {
         }
     }
 
-    /// The specification of a path nobody is at now.
+    /// Returns the specification of a path at which no child exists now.
     fn planned(&self, id: PathId) -> Option<Arc<Item>> {
         let place = &self.places[id];
         if place.parent == FOREST || self.is_dropped(id) && !self.keeps_row(id) {
@@ -266,7 +269,7 @@ impl Engine {
         }
     }
 
-    /// It, or a supervisor above it, is planned so that a person starts it, and nobody has.
+    /// Returns whether the path, or a supervisor above it, is meant to stay down until an operator starts it.
     fn waits_for_a_person(&self, path: PathId) -> bool {
         let mut at = path;
         while at != FOREST {
@@ -302,7 +305,7 @@ impl Engine {
         Row { key, state, manual, next: parked.flatten(), ..self.row_of_place(path) }
     }
 
-    /// What is known of a path, whoever is there.
+    /// Returns a row with the fields that are known for a path even without a child.
     fn row_of_place(&self, path: PathId) -> Row {
         let place = &self.places[path];
         let past = place.child.map_or_else(|| place.past(), |c| self.child[c].past);

@@ -1,8 +1,8 @@
-//! `run -- COMMAND`: exit codes, signals, orphans, what the command is given.
+//! Tests `run -- COMMAND`: exit codes, signals, orphans, and the environment that the command inherits.
 
 use super::*;
 
-/// Sleeps until it is told to end; everything written to `out` and files of `$D`.
+/// A script that prints `ready` and then sleeps.
 const SLEEPER: &str = "echo ready; exec sleep 1000";
 
 // ---- exit codes
@@ -63,8 +63,9 @@ fn options_of_trees_and_of_a_command_do_not_mix() {
 
 // ---- signals
 
-/// Says which signals it gets, each once: `got 15`. They are blocked: one with a handler that comes just before a pause(2) would
-/// be told with the next one only.
+/// A program that prints each signal it receives, such as `got 15.`. It blocks the signals and uses
+/// `sigwait`, because a handled signal that arrives just before pause(2) would be reported only with the next
+/// one.
 const LISTENER: &str = r#"
 import os, signal
 all = set(range(1, 65)) - {9, 17, 19, 32, 33}
@@ -84,7 +85,7 @@ fn listener(how: As, options: &[&str]) -> Init {
 fn every_ordinary_signal_reaches_the_command() {
     for how in BOTH {
         let init = listener(how, &[]);
-        // Not those that stop: another rule. Not 32 and 33, which the C library keeps for itself.
+        // Stop signals follow a different rule, and the C library reserves 32 and 33.
         for signal in (1..=64).filter(|n| ![9, 17, 19, 20, 21, 22, 32, 33].contains(n)) {
             init.signal(signal);
             init.says(&format!("got {signal}."));
@@ -96,7 +97,7 @@ fn every_ordinary_signal_reaches_the_command() {
 #[test]
 fn a_signal_can_become_another_one() {
     for how in BOTH {
-        // A swap, the lowest, the highest.
+        // The rewrites cover a swap and the lowest and highest signal numbers.
         let options = ["--rewrite=15:3", "--rewrite=QUIT:TERM", "--rewrite=1:64", "--rewrite=64:SIGHUP"];
         let init = listener(how, &options);
         for (sent, got) in [(15, 3), (3, 15), (1, 64), (64, 1), (12, 12)] {
@@ -128,7 +129,7 @@ fn a_signal_without_a_handler_ends_the_command_with_128_and_its_number() {
     }
 }
 
-/// A child that ignores the signal, with a child in the same process group that does not.
+/// A command that ignores SIGUSR1, with a child in the same process group that handles it.
 const DEAF_PARENT: &str = "
     sh -c 'trap \"echo grandchild >> out; exit\" USR1; echo it listens; while :; do sleep 0.01; done' &
     trap '' USR1; echo it is deaf; wait; exit 7";
@@ -157,7 +158,8 @@ fn sigterm_ends_a_whole_pipeline() {
     }
 }
 
-/// Three processes: the command, one in its group, one in a session of its own; each says when it is told.
+/// Three processes that each report SIGTERM: the command, a child in its process group, and a child in its
+/// own session.
 const TREE: &str = "
     told='echo told $0 >> out; exit 0'
     sh -c \"trap '$told' TERM; echo up group; while :; do sleep 0.01; done\" group &
@@ -188,7 +190,7 @@ fn a_single_command_is_the_only_one_that_gets_signals() {
     assert_eq!(init.code(), 5);
     assert!(init.read("out").contains("told command"));
     assert!(!init.read("out").contains("told session") && !init.read("out").contains("told group"));
-    // And what it leaves behind is nobody's business.
+    // In this mode, woodward leaves the command's children running.
     let left: Vec<i32> = below.into_iter().filter(|pid| state(*pid).is_some()).collect();
     assert!(left.len() >= 2, "{left:?}");
     left.iter().for_each(|pid| send(*pid, libc::SIGKILL));
@@ -229,7 +231,8 @@ fn stopping_stops_the_init_with_its_command_and_continuing_wakes_both() {
 
 // ---- orphans
 
-/// Twenty orphans that end a little later; says how many of them are zombies then.
+/// A program that creates twenty short-lived orphans, and then prints how many zombies and live children
+/// woodward has.
 const ORPHANS: &str = r#"
 import os, time
 for n in range(20):
@@ -263,7 +266,7 @@ fn orphans_are_reaped() {
 
 #[test]
 fn orphans_below_another_sub_reaper_come_when_that_one_ends() {
-    // A sub-reaper between the two: woodward itself, which leaves its orphan behind.
+    // The nested subreaper is a second woodward, which leaves its orphan behind.
     let program = bed::program();
     let inner = format!(
         "{} run --signals process -- sh -c '(until [ -e gone ]; do sleep 0.01; done) & exit 0'
@@ -325,7 +328,7 @@ fn a_second_interrupt_ends_the_grace() {
     assert_eq!(init.code(), 4);
 }
 
-/// Ten processes that do not listen and are never the same: each forks itself and ends, for ever.
+/// Ten processes that ignore SIGTERM and keep changing their PID by forking and exiting.
 const HOPPERS: &str = r#"
 import os, signal
 signal.signal(15, signal.SIG_IGN)
@@ -346,9 +349,9 @@ fn a_fork_bomb_does_not_survive_pid_1() {
     assert_eq!(init.code(), 6);
 }
 
-// ---- what the command is given
+// ---- what the command inherits
 
-/// What the script prints below woodward, and without it.
+/// Returns the output of a script under woodward and without it.
 fn both_ways(how: As, before: &str, script: &str) -> [String; 2] {
     let mut init = Init::shell(how, directory(), before, &["run", "--", "sh", "-c", script]);
     assert_eq!(init.code(), 0);
@@ -374,7 +377,7 @@ fn the_command_is_given_what_it_would_have_without_an_init() {
 
 #[test]
 fn the_command_gets_back_what_was_ignored_and_blocked_before() {
-    // A shell cannot block: python can, and becomes woodward.
+    // A shell cannot block signals, so Python blocks them and then executes woodward.
     let before = r#"
 import os, signal, sys
 signal.signal(1, signal.SIG_IGN); signal.signal(13, signal.SIG_IGN)
@@ -430,7 +433,7 @@ fn arguments_arrive_as_they_are() {
 
 #[test]
 fn the_death_of_the_parent_can_be_a_signal() {
-    // The shell becomes nobody's parent by ending; woodward is told with SIGTERM.
+    // When the shell exits, woodward loses its parent and receives SIGTERM.
     let script = "\"$0\" run --parent-death TERM -- sh -c 'trap \"echo told >> out; exit\" TERM; echo ready
         while :; do sleep 0.01; done' & until grep -q ready out; do sleep 0.01; done; exit 0";
     let dir = directory();

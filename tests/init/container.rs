@@ -1,4 +1,4 @@
-//! The image of `examples/container`, without a container engine.
+//! Tests the image of `examples/container` without a container runtime.
 
 use super::*;
 
@@ -18,7 +18,7 @@ fn the_tree_of_the_image_has_no_errors() {
     let tree = bed::repository("examples/container/tree.toml");
     let out = Command::new(bed::program()).args(["check", "--init"]).arg(tree).output().expect("it starts");
     let text = String::from_utf8_lossy(&out.stdout).into_owned();
-    // The programs are in the image, not here.
+    // The programs exist only in the image, so warnings about this host are expected.
     let other = text.lines().filter(|line| line.contains(": warning:") && !line.contains("on this host"));
     assert_eq!(other.count(), 0, "{text}");
     assert!(out.status.success(), "{text}");

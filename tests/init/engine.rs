@@ -1,16 +1,15 @@
-//! The image of `examples/container` under a real engine: podman with runc, both installed by
-//! `tests/beds/container/install`. Images, containers and mounts are in a directory of the test's own, no registry is
-//! asked, no network is there.
+//! Tests the image of `examples/container` under podman with runc, which `tests/beds/container/install`
+//! installs. Images, containers and mounts are in a temporary directory, and no registry or network is used.
 
 use super::*;
 
-/// The engine and one image, `web`. Dropping it removes every container of it.
+/// A podman storage directory with one image, `web`. Dropping it removes all its containers.
 struct Engine {
     dir: tempfile::TempDir,
 }
 
 impl Engine {
-    /// Builds the last stage of the Containerfile upon what stands for its base image: a shell and `sleep`.
+    /// Builds the last stage of the Containerfile on a minimal base image that has only a shell and `sleep`.
     fn with_the_image() -> Engine {
         let engine = Engine { dir: directory() };
         let context = engine.dir.path().join("context");
@@ -19,13 +18,13 @@ impl Engine {
         for name in ["sh", "sleep"] {
             put(Path::new("/bin").join(name).as_path(), &base, &format!("bin/{name}"));
         }
-        // What a program that is not static is linked with.
+        // A dynamically linked woodward also needs its libraries.
         put_libraries(&bed::program(), &base);
         let recipe = bed::repository("examples/container");
         fs::create_dir(context.join("examples")).expect("a directory can be made");
         let copied = Command::new("cp").arg("-r").arg(&recipe).arg(context.join("examples")).status();
         assert!(copied.is_ok_and(|status| status.success()));
-        // docker's ten seconds may be too short for a busy machine.
+        // The timeouts are chosen for Docker's ten seconds, which may be too short on a busy machine.
         let tree = fs::read_to_string(recipe.join("tree.toml")).expect("the tree");
         let tree = tree.replace("\"8s\"", "\"50s\"").replace("\"3s\"", "\"25s\"");
         fs::write(context.join("examples/container/tree.toml"), tree).expect("written");
@@ -54,7 +53,7 @@ impl Engine {
         command.args(args).output().expect("podman is there: tests/beds/container/install")
     }
 
-    /// What it says; it must succeed.
+    /// Runs podman, asserts that it succeeds, and returns its standard output.
     fn done(&self, args: &[&str]) -> String {
         let output = self.podman(args);
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -66,9 +65,10 @@ impl Engine {
         text
     }
 
-    /// Starts a container and waits until its own health check is content.
+    /// Starts a container and waits until `woodward is-up` succeeds in it.
     fn run(&self, name: &str, options: &[&str]) {
-        // Nobody has more than the hard limits, and a health check by timer needs systemd.
+        // The ulimits must not exceed the host's hard limits, and podman's periodic health check would need
+        // systemd.
         let fixed = ["run", "--detach", "--name", name, "--no-healthcheck", "--network", "none"];
         let limits = ["--ulimit", "nofile=1024:1024", "--ulimit", "nproc=1024:1024"];
         self.done(&[fixed.as_slice(), &limits, options, &["web"]].concat());
@@ -80,13 +80,13 @@ impl Engine {
         assert!(output.status.success(), "{name} does not come up: {output:?}{}", self.output(name));
     }
 
-    /// What the container has written.
+    /// Returns the container's output so far.
     fn output(&self, name: &str) -> String {
         let output = self.podman(&["logs", name]);
         String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
     }
 
-    /// Waits until the container has written this so many times.
+    /// Waits until the container's output contains this text at least `times` times.
     fn says(&self, name: &str, word: &str, times: usize) {
         until_because(
             || format!("{word:?} {times} times in {:?}", self.output(name)),
@@ -94,7 +94,7 @@ impl Engine {
         );
     }
 
-    /// Waits for its end; its exit code.
+    /// Waits for the container to exit and returns its exit code.
     fn code(&self, name: &str) -> i32 {
         self.done(&["wait", name]).trim().parse().expect("a number")
     }
@@ -103,7 +103,7 @@ impl Engine {
 impl Drop for Engine {
     fn drop(&mut self) {
         self.podman(&["rm", "--all", "--force", "--time", "0"]);
-        // The engine mounts the directory of its images upon itself, and leaves that.
+        // podman bind-mounts its image directory onto itself and does not unmount it.
         Command::new("umount")
             .arg("-l")
             .arg(self.dir.path().join("images/overlay"))
@@ -116,7 +116,7 @@ impl Drop for Engine {
 fn put(file: &Path, root: &Path, at: &str) {
     let to = root.join(at);
     fs::create_dir_all(to.parent().expect("a directory")).expect("a directory can be made");
-    // Without what only a debugger reads: it is most of it.
+    // Stripping removes the debug information, which is most of the file.
     let copied = Command::new("strip").arg("-o").arg(&to).arg(file).status();
     assert!(copied.is_ok_and(|status| status.success()), "{} cannot be copied", file.display());
     put_libraries(file, root);
@@ -137,23 +137,25 @@ fn under_a_real_engine_the_image_runs_stops_and_starts_again() {
     let engine = Engine::with_the_image();
     let read_only = ["--read-only", "--read-only-tmpfs=false"];
 
-    // A registry's rules, and those of a cluster that takes nobody's root: a user by number, a stop signal, a health check.
+    // Registries and clusters that forbid root expect a numeric user, a stop signal and a health check.
     let says = "{{.Config.User}} {{.Config.StopSignal}} {{.HealthCheck.Test}}";
     let said = engine.done(&["image", "inspect", "web", "--format", says]);
     assert_eq!(said.trim(), "65532:65532 SIGTERM [CMD /usr/bin/woodward is-up]");
 
-    // As the recipe says, with a root that cannot be written; stopped in order, with the essential service's code.
+    // With a read-only root, as the Containerfile recommends, a graceful stop exits with the essential
+    // service's code.
     engine.run("web", &["--read-only", "--env", "FAREWELL=3"]);
     engine.done(&["stop", "--time", "60", "web"]);
     assert_eq!(engine.code("web"), 3, "{}", engine.output("web"));
     assert!(engine.output("web").contains("web/server: finishing"));
 
-    // With the stop signal of another image, as an arbitrary user of group 0 without a name.
+    // The same works with another image's stop signal, and as an arbitrary unnamed user in group 0.
     engine.run("quit", &["--user", "1000620000:0", "--stop-signal", "SIGQUIT", "--env", "FAREWELL=4"]);
     engine.done(&["stop", "--time", "60", "quit"]);
     assert_eq!(engine.code("quit"), 4, "{}", engine.output("quit"));
 
-    // Killed, and started again with its files: a life of its own, not a crash of all services.
+    // A container that is killed and restarted with its files starts afresh, rather than as if all services
+    // had crashed.
     engine.run("again", &[]);
     engine.says("again", "web ready", 1);
     engine.done(&["kill", "again"]);
@@ -164,7 +166,7 @@ fn under_a_real_engine_the_image_runs_stops_and_starts_again() {
     let output = engine.output("again");
     assert!(!output.contains("previous keeper") && output.matches("web ready").count() == 2, "{output}");
 
-    // Two in one pod: they share /dev/shm, which is all that can be written.
+    // Two containers in one pod share /dev/shm, which is their only writable directory.
     engine.run("one", &[read_only.as_slice(), &["--ipc", "shareable", "--user", "1000"]].concat());
     engine.run("two", &[read_only.as_slice(), &["--ipc", "container:one", "--user", "1000"]].concat());
     engine.done(&["stop", "--time", "60", "one"]);

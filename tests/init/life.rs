@@ -1,13 +1,14 @@
-//! Containers that are killed and started again, and several in one pod: what lies in their files is not about them.
+//! Tests containers that are killed and restarted, and several containers in one pod. State files left by
+//! another container must not affect them.
 
 use super::*;
 
-/// Something that is prepared once, and a service that needs it.
+/// A tree with a one-shot that prepares something, and a service that needs it.
 const TREE: &str = "id = \"box\"\nshutdown = \"5s\"\n\
     [[child]]\nid = \"prepare\"\nkind = \"oneshot\"\ncommand = [\"sh\", \"-c\", \"echo prepared\"]\n\
     [[child]]\nid = \"server\"\ncommand = [\"sh\", \"-c\", \"echo serving; exec sleep 1000\"]\nready.log = \"serving\"\n";
 
-/// The number of its PID namespace.
+/// Returns the inode number of woodward's PID namespace.
 fn namespace(init: &Init) -> u64 {
     use std::os::unix::fs::MetadataExt;
     fs::metadata(format!("/proc/{}/ns/pid", init.pid())).map_or(0, |file| file.ino())
@@ -18,7 +19,8 @@ fn a_container_that_is_started_again_with_its_files_begins_anew() {
     let files = directory();
     let state = files.path().to_str().expect("a path");
     let mut before = 0;
-    // The number of a namespace that is gone is given away at once, unless somebody else is quicker.
+    // Retry until the namespace number is reused. Linux reuses it at once, unless another process takes it
+    // first.
     for _ in 0..6 {
         let dir = directory();
         fs::write(dir.path().join("tree.toml"), TREE).expect("a file can be written");
@@ -37,7 +39,7 @@ fn a_container_that_is_started_again_with_its_files_begins_anew() {
     }
 }
 
-/// A container whose root is read-only, so that socket and run state are in the `/dev/shm` that it shares.
+/// Starts a container with a read-only root, so that its socket and run state are in the shared `/dev/shm`.
 fn in_a_pod(shm: &Path, tree: &str) -> Init {
     let dir = directory();
     fs::write(dir.path().join("tree.toml"), tree).expect("a file can be written");
@@ -49,7 +51,7 @@ fn in_a_pod(shm: &Path, tree: &str) -> Init {
     Init::shell(As::Pid1, dir, &before, &["run", "tree.toml"])
 }
 
-/// As a health check does: in the container, without a word about where.
+/// Runs `woodward is-up` as a health check would: inside the container, without naming the socket.
 fn is_up(init: &Init) -> bool {
     let target = init.pid().to_string();
     let mut command = Command::new("nsenter");
@@ -64,10 +66,10 @@ fn containers_that_share_dev_shm_have_their_own_trees_and_clients() {
     one.says("box ready");
     let slow = in_a_pod(pod.path(), &TREE.replace("box", "slow").replace("\"serving\"\n", "\"never\"\n"));
     slow.says("slow/server started");
-    // What is said comes a moment before what is answered.
+    // The log line appears slightly before the status reflects it.
     until("the first to be up", || is_up(&one).then_some(()));
     assert!(!is_up(&slow), "each is asked for itself");
-    // As with two replicas in one pod: the first has the name.
+    // With two replicas in one pod, the first one gets the plain socket name.
     let two = in_a_pod(pod.path(), TREE);
     two.says("box ready");
     assert!(

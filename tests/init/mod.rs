@@ -1,5 +1,5 @@
-//! woodward as an init: `run -- COMMAND`, and a tree as PID 1. What tini's and dumb-init's own suites ask for, and what
-//! they do not. Namespaces are real, so these need root and util-linux.
+//! Tests woodward as an init process, with `run -- COMMAND` and with a tree as PID 1. They cover the test
+//! suites of tini and dumb-init, and more. They use real namespaces, so they need root and util-linux.
 
 mod command;
 mod container;
@@ -16,18 +16,18 @@ use std::process::{Child, Command, Stdio};
 use crate::support::bed;
 use crate::support::wait;
 
-/// Where an init runs.
+/// How woodward is run in a test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum As {
-    /// As PID 1 of a namespace of its own.
+    /// As PID 1 of a new PID namespace.
     Pid1,
-    /// As any process.
+    /// As an ordinary process.
     Process,
 }
 
 pub const BOTH: [As; 2] = [As::Pid1, As::Process];
 
-/// woodward with something below it. Dropping it ends all.
+/// A running woodward and its descendants. Dropping it kills them all.
 pub struct Init {
     dir: tempfile::TempDir,
     how: As,
@@ -35,27 +35,28 @@ pub struct Init {
     outer: Child,
 }
 
-/// Whoever runs the tests in the background or under nohup(1) ignores what a terminal sends, and a process inherits that.
+/// Resets SIGHUP, SIGINT and SIGQUIT to their defaults for a command. Tests that run in the background or
+/// under nohup(1) ignore these signals, and a child would inherit that.
 fn minds_signals(command: &mut Command) -> &mut Command {
     use std::os::unix::process::CommandExt;
     let by_default = || {
         for signal in [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT] {
-            // SAFETY: sets no handler.
+            // SAFETY: `SIG_DFL` installs no handler.
             unsafe { libc::signal(signal, libc::SIG_DFL) };
         }
         Ok(())
     };
-    // SAFETY: between fork and exec it makes system calls only.
+    // SAFETY: between fork and exec, the closure makes only system calls.
     unsafe { command.pre_exec(by_default) }
 }
 
 impl Init {
-    /// `woodward run OPTIONS -- sh -c SCRIPT`, in a directory of its own, which is `$D` of the script.
+    /// Runs `woodward run OPTIONS -- sh -c SCRIPT` in a new directory, which the script sees as `$D`.
     pub fn script(how: As, options: &[&str], script: &str) -> Init {
         Init::run(how, &[&["run"], options, &["--", "sh", "-c", script]].concat())
     }
 
-    /// `woodward ARGS`.
+    /// Runs `woodward ARGS` in a new directory.
     pub fn run(how: As, args: &[&str]) -> Init {
         Init::run_in(how, directory(), args)
     }
@@ -64,12 +65,12 @@ impl Init {
         Init::shell(how, dir, "", args)
     }
 
-    /// The shell does `before`, then becomes woodward.
+    /// Runs the shell code `before`, and then executes woodward from that shell.
     pub fn shell(how: As, dir: tempfile::TempDir, before: &str, args: &[&str]) -> Init {
         Init::changed(how, dir, before, args, |command| command)
     }
 
-    /// The same with the command changed before it is run.
+    /// Like [`Init::shell`], but lets `change` modify the command before it is spawned.
     pub fn changed(
         how: As,
         dir: tempfile::TempDir,
@@ -104,7 +105,7 @@ impl Init {
         self.dir.path()
     }
 
-    /// woodward's number out here.
+    /// Returns woodward's PID in the test's namespace.
     pub fn pid(&self) -> i32 {
         let outer = self.outer.id() as i32;
         match self.how {
@@ -117,7 +118,8 @@ impl Init {
         send(self.pid(), signal);
     }
 
-    /// What was written to standard output, or a file of the directory.
+    /// Returns the contents of a file in the directory. Standard output is in `out`, and standard error in
+    /// `errors`.
     pub fn read(&self, name: &str) -> String {
         fs::read_to_string(self.path().join(name)).unwrap_or_default()
     }
@@ -128,17 +130,17 @@ impl Init {
         path
     }
 
-    /// What was written to standard output, then what to standard error.
+    /// Returns standard output followed by standard error.
     pub fn output(&self) -> String {
         self.read("out") + &self.read("errors")
     }
 
-    /// Waits until standard output or error has this word.
+    /// Waits until the output contains this text.
     pub fn says(&self, word: &str) {
         self.says_times(word, 1);
     }
 
-    /// The same so many times.
+    /// Waits until the output contains this text at least `times` times.
     pub fn says_times(&self, word: &str, times: usize) {
         until_because(
             || format!("{word:?} in {:?}; errors: {:?}", self.read("out"), self.read("errors")),
@@ -146,7 +148,7 @@ impl Init {
         );
     }
 
-    /// Waits for the end; the exit code, 128 + n if signal n ended it.
+    /// Waits for woodward to exit. Returns its exit code, or 128 + n if it was killed by signal n.
     pub fn code(&mut self) -> i32 {
         use std::os::unix::process::ExitStatusExt;
         let deadline = wait::Deadline::normal();
@@ -176,7 +178,7 @@ pub fn directory() -> tempfile::TempDir {
     tempfile::Builder::new().prefix("woodward-init").tempdir().expect("a temporary directory can be made")
 }
 
-/// Sends any signal, real-time ones too.
+/// Sends any signal, including real-time signals.
 pub fn send(pid: i32, signal: i32) {
     Command::new("kill")
         .args([&format!("-{signal}"), "--", &pid.to_string()])
@@ -185,19 +187,19 @@ pub fn send(pid: i32, signal: i32) {
         .ok();
 }
 
-/// The children of a process.
+/// Returns the PIDs of a process's children.
 pub fn children(pid: i32) -> Vec<i32> {
     let text = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
     text.split_whitespace().filter_map(|number| number.parse().ok()).collect()
 }
 
-/// Everything below a process.
+/// Returns the PIDs of all descendants of a process.
 pub fn family(pid: i32) -> Vec<i32> {
     let below = children(pid);
     below.iter().flat_map(|child| family(*child)).chain(below.clone()).collect()
 }
 
-/// The state of a process, a letter.
+/// Returns the state letter of a process from `/proc`, or `None` if the process does not exist.
 pub fn state(pid: i32) -> Option<char> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     stat.rsplit_once(')')?.1.trim().chars().next()

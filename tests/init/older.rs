@@ -1,12 +1,12 @@
-//! Kernels from 5.4 on, and container engines that forbid what they do not know: the whole program, with a filter that
-//! answers as they do. What single calls do then is tested where they are made.
+//! Runs the whole program under a seccomp filter that imitates Linux 5.4, or a container runtime that forbids
+//! system calls it does not know. The fallbacks of individual calls are tested where the calls are made.
 
 use super::*;
 
-/// Calls that are younger than Linux 5.4, and for which the C library has another way where there is none.
+/// System calls newer than Linux 5.4 for which the C library has a fallback.
 const OF_THE_LIBRARY: [libc::c_long; 4] =
     [libc::SYS_clone3, libc::SYS_openat2, libc::SYS_faccessat2, libc::SYS_futex_waitv];
-/// Those that woodward makes itself.
+/// System calls newer than Linux 5.4 that woodward makes directly.
 const OWN: [libc::c_long; 5] = [
     libc::SYS_close_range,
     libc::SYS_epoll_pwait2,
@@ -15,7 +15,7 @@ const OWN: [libc::c_long; 5] = [
     libc::SYS_landlock_create_ruleset,
 ];
 
-/// `woodward run` of this tree, for which its own younger calls fail so.
+/// Runs this tree under a filter that makes [`DIRECT_SYSCALLS`] fail with `errno`.
 fn run(errno: i32, tree: &str) -> Init {
     use std::os::unix::process::CommandExt;
     let step = |code, jf, k| libc::sock_filter { code, jt: 0, jf, k };
@@ -30,14 +30,14 @@ fn run(errno: i32, tree: &str) -> Init {
     fs::write(dir.path().join("tree.toml"), tree).expect("a file can be written");
     let refuse = move || {
         let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
-        // SAFETY: reads `program` and what it points to.
+        // SAFETY: `prctl` only reads `program` and the filter that it points to.
         match unsafe { libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &raw const program) } {
             0 => Ok(()),
             _ => Err(std::io::Error::last_os_error()),
         }
     };
     let args = ["run", "tree.toml", "--socket", "sock", "--state", "state"];
-    // SAFETY: between fork and exec it makes one system call.
+    // SAFETY: between fork and exec, the closure makes only one system call.
     Init::changed(As::Process, dir, "", &args, |command| unsafe { command.pre_exec(refuse) })
 }
 

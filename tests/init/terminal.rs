@@ -1,10 +1,10 @@
-//! `run -- COMMAND` at a terminal, which `script` of util-linux gives.
+//! Tests `run -- COMMAND` on a terminal, which util-linux's `script` provides.
 
 use std::io::Write;
 
 use super::*;
 
-/// A terminal in which a shell has become a command.
+/// A pseudo-terminal that runs one command line.
 struct Terminal {
     dir: tempfile::TempDir,
     script: Child,
@@ -54,7 +54,8 @@ impl Drop for Terminal {
     }
 }
 
-/// As any process, as PID 1 in the terminal of another, as PID 1 with a terminal of its own.
+/// Command prefixes that run woodward as an ordinary process, as PID 1 on an inherited terminal, and as PID 1
+/// with its own controlling terminal.
 const PLACES: [&str; 3] = [
     "exec WOODWARD run -- ",
     "exec unshare --pid --fork --mount-proc WOODWARD run -- ",
@@ -115,7 +116,7 @@ fn a_shell_can_suspend_and_resume_it() {
     terminal.shows("Stopped");
     terminal.types("fg\n");
     terminal.shows("fg");
-    // The command has the terminal again when it is what Ctrl-C ends.
+    // If Ctrl-C terminates the command, the command has the terminal again.
     until("the command to go on", || {
         let all = family(terminal.script.id() as i32);
         all.iter().all(|pid| state(*pid) != Some('T')).then_some(())

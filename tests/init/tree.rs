@@ -1,8 +1,8 @@
-//! `run TREE` as PID 1, and with `--init` elsewhere.
+//! Tests `run TREE` as PID 1, and as an ordinary process with `--init`.
 
 use super::*;
 
-/// A service that ends well when asked to, with this exit code.
+/// A service that exits with code 5 on SIGTERM.
 const OBEDIENT: &str = "trap 'exit 5' TERM; echo service is up; while :; do sleep 0.01; done";
 
 /// A tree with one essential service.
@@ -21,7 +21,7 @@ fn run(how: As, tree: &str) -> Init {
     Init::run_in(how, dir, &[&["run", "tree.toml", "--socket", "sock", "--state", "state"], init].concat())
 }
 
-/// A question from outside, over the socket.
+/// Runs a client command against the init's control socket.
 fn ask(init: &Init, args: &[&str]) -> std::process::Output {
     let mut command = Command::new(bed::program());
     command.args(args).arg("--socket").arg(init.path().join("sock"));
@@ -38,7 +38,7 @@ fn the_end_of_the_essential_service_is_the_end_with_its_code() {
 
 #[test]
 fn a_signal_to_stop_stops_in_order_and_the_code_is_the_essential_services() {
-    // The last one, SIGRTMIN+3, stops images with systemd.
+    // Signal 37 is SIGRTMIN+3, the stop signal of images that run systemd.
     for signal in [libc::SIGTERM, libc::SIGINT, libc::SIGPWR, 37] {
         for how in BOTH {
             let mut init = run(how, &tree(OBEDIENT));
@@ -73,19 +73,19 @@ fn other_signals_go_to_the_essential_service() {
             init.signal(number);
             init.says(&format!("got {name}."));
         }
-        // Those of a terminal are nobody's here.
+        // Job control signals have no effect here.
         init.signal(libc::SIGTSTP);
         assert!(ask(&init, &["is-up", "--wait", "60s"]).status.success());
     }
 }
 
-/// What runs would outlive a keeper that is killed.
+/// Stops woodward gracefully, because the services would outlive a killed keeper.
 fn stop(init: &mut Init) {
     init.signal(libc::SIGTERM);
     init.code();
 }
 
-/// An essential service that is always restarted, and one beside it that says when it is told to stop.
+/// Returns a tree with a permanent essential service, and a second service that reports SIGTERM.
 fn pair(essential: &str) -> String {
     let other = "trap 'echo other told; exit' TERM; echo other is up; while :; do sleep 0.01; done";
     let tree = tree(essential).replace("temporary", "permanent");
@@ -109,7 +109,8 @@ fn sigquit_that_no_service_handles_stops_in_order() {
 
 #[test]
 fn an_essential_service_that_ends_by_a_signal_to_the_container_ends_it() {
-    // As nginx, httpd and haproxy, whose images are stopped by it; and one that knows nothing of the signal.
+    // The images of nginx, httpd and haproxy use these stop signals. The last case does not handle its
+    // signal.
     let ends = |signal: &str| {
         format!("trap 'echo ending; exit 0' {signal}; echo service is up; while :; do sleep 0.01; done")
     };
@@ -137,7 +138,7 @@ fn sighup_is_for_the_essential_service_that_handles_it_and_for_the_tree() {
         init.says("read anew");
         init.says("applied box");
         stop(&mut init);
-        // It would only kill this one.
+        // SIGHUP is not forwarded to a service without a handler, because it would kill the service.
         let mut init = run(how, &pair(OBEDIENT));
         init.says("box ready");
         init.says("service is up");
@@ -168,7 +169,7 @@ fn every_orphan_is_reaped_below_a_tree() {
         );
         init.says("service is up");
         until("no zombie and no orphan", || {
-            // The daemon and the service.
+            // The only children left are the daemon and the service.
             let all = children(init.pid());
             (all.len() == 2 && all.iter().all(|pid| state(*pid) != Some('Z'))).then_some(())
         });
@@ -177,7 +178,8 @@ fn every_orphan_is_reaped_below_a_tree() {
 
 #[test]
 fn what_no_service_minds_is_told_before_the_end() {
-    // With kill = "process" a stop leaves the others alone: only the init's own end is theirs.
+    // With kill = "process", stopping the service leaves its other processes alone until the init itself
+    // exits.
     let script = "setsid sh -c \"trap 'echo told > $D/orphan; sleep 0.2; echo done >> $D/orphan; exit' TERM
         echo orphan is up; while :; do sleep 0.01; done\" &
         echo service is up; exec sleep 1000";
@@ -231,7 +233,7 @@ fn as_pid_1_a_root_without_shutdown_is_a_warning() {
 fn on_a_read_only_root_the_socket_is_in_dev_shm() {
     let dir = directory();
     fs::write(dir.path().join("tree.toml"), tree(OBEDIENT)).expect("a file can be written");
-    // A namespace of its own, so only this view of the file system becomes read-only.
+    // The test has its own mount namespace, so only its view of the file system becomes read-only.
     let before = "mount --make-rprivate /; mount -o remount,bind,ro / || exit 99
         for d in /run /tmp /var/lib; do mount --bind $d $d; mount -o remount,bind,ro $d; done
         mount -t tmpfs shm /dev/shm";
@@ -250,12 +252,12 @@ fn on_a_read_only_root_the_socket_is_in_dev_shm() {
 #[test]
 fn a_history_without_room_at_the_start_has_everything_when_there_is_room() {
     let dir = directory();
-    // Facts come when it ends and is started again.
+    // Each exit and restart of the service produces new events.
     let again = dir.path().join("again");
     let script = format!("until rm {} 2>/dev/null; do sleep 0.01; done", again.display());
     let tree = format!("id = \"box\"\n[[child]]\nid = \"web\"\ncommand = [\"sh\", \"-c\", '{script}']\n");
     fs::write(dir.path().join("tree.toml"), tree).expect("a file can be written");
-    // With room for its own directory, and for nothing in it.
+    // The file system has an inode only for its own root directory.
     let before = "mkdir small; mount -t tmpfs -o nr_inodes=1 none small || exit 99
         export WOODWARD_RUNTIME_DIRECTORY=$D/run WOODWARD_STATE_DIRECTORY=$D/small/state";
     let init = Init::shell(As::Pid1, dir, before, &["run", "tree.toml", "--socket", "sock"]);
@@ -280,8 +282,8 @@ fn sigterm_in_the_first_milliseconds_ends_a_tree_too() {
         until("the program to be executed", || (fs::read_link(&link).ok()? == program).then_some(()));
         std::thread::sleep(std::time::Duration::from_micros(400 * delay));
         init.signal(libc::SIGTERM);
-        // Before its first instructions block signals, it is any process. Later it is stopped before or after its
-        // service has begun to listen.
+        // Until its first instructions have blocked signals, woodward dies of SIGTERM like any process. After
+        // that, the exit code depends on whether the service has installed its handler.
         let code = init.code();
         assert!([0, 5, 143].contains(&code), "{code}: {}", init.read("errors"));
     }

@@ -1,4 +1,5 @@
-//! The keeper dies, alone or with its daemon: the services do not notice, and the next `woodward run` takes them over.
+//! The keeper dies, alone or with its daemon. The services keep running, and the next `woodward run` adopts
+//! them.
 
 use std::collections::HashMap;
 use std::fs;
@@ -7,17 +8,17 @@ use std::io::Read;
 use crate::support::bed::{Bed, kill, lives};
 use crate::support::daemon::{daemon_pid, kill_the_daemon};
 
-/// How often everything is killed in the long test: `WOODWARD_ROUNDS`, or this.
+/// The number of kills in the long test, unless `WOODWARD_ROUNDS` is set.
 const ROUNDS: u64 = 100;
 
-/// `woodward run` of the same file once more; returns when it answers.
+/// Runs `woodward run` again with the same file, and waits until the daemon responds.
 fn run_again(bed: &mut Bed) {
     let file = bed.path().join("tree.toml");
     bed.run(&[file.as_os_str()]);
     bed.wait("the next daemon to answer", |bed| bed.client(&["status", "--json"]).status.success());
 }
 
-/// SIGKILL to the keeper, and first to its daemon if `both`.
+/// Sends SIGKILL to the keeper, and first to its daemon if `both` is set.
 fn kill_keeper(bed: &mut Bed, both: bool) {
     if let Some(daemon) = daemon_pid(bed).filter(|_| both) {
         kill(daemon, libc::SIGKILL);
@@ -44,7 +45,7 @@ fn services_survive_their_keeper_with_process_and_generation_as_root() {
         assert_eq!(paths.map(|path| (bed.pid(path), bed.generation(path))), before);
     }
     bed.wait("each start to have said so once", |bed| bed.read("log").lines().count() == 3);
-    // They are no children of this keeper, and yet their end is seen, and how they ended.
+    // The services are not children of the new keeper, but it still sees their exit and its status.
     kill(before[1].0, libc::SIGKILL);
     bed.wait("the restart", |bed| {
         bed.row("t/b")["pid"].as_i64().is_some_and(|pid| pid != i64::from(before[1].0))
@@ -146,7 +147,7 @@ fn what_ended_while_nobody_was_watching_is_said_and_restarted() {
     let mut bed = Bed::up(&steady(&["a", "b"]));
     bed.wait("both to have said so", |bed| bed.read("log").lines().count() == 2);
     let (kept, ended) = (bed.pid("t/a"), bed.pid("t/b"));
-    // Orphans come to us, and we take the status away, as init does.
+    // The test adopts the orphans and reaps the service, which discards its exit status as init would.
     nix::sys::prctl::set_child_subreaper(true).expect("allowed to everybody");
     kill_keeper(&mut bed, true);
     kill(ended, libc::SIGKILL);
@@ -254,7 +255,8 @@ fn sweep_ends_what_nobody_serves_and_nothing_else_as_root() {
     bed.stop();
 }
 
-/// Services that crash all the time and write down each start; one that finds its predecessor alive says so.
+/// Returns a tree with two stable services and `count` services that crash constantly. Each of those logs its
+/// starts, and reports if its previous process is still alive.
 pub fn restless(count: usize) -> String {
     let mut tree = steady(&["a", "b"]);
     for n in 0..count {
@@ -278,7 +280,7 @@ fn killed_at_any_moment_nothing_is_lost_and_nothing_doubled() {
     for round in 0..rounds {
         chance = chance.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         let starts = bed.read("starts").lines().count();
-        // At a moment that the services choose: after so many starts of theirs from the first answer on.
+        // The services determine the moment of the kill, which comes after this many further starts.
         let more = (chance >> 33) as usize % 12;
         bed.wait("starts", |bed| bed.read("starts").lines().count() >= starts + more);
         kill_keeper(&mut bed, round % 2 == 0);
@@ -296,7 +298,8 @@ fn killed_at_any_moment_nothing_is_lost_and_nothing_doubled() {
     bed.stop();
 }
 
-/// What a tree of [`restless`] services has written down that must not be.
+/// Returns the evidence of duplicated or lost services in a [`crash_looping_tree`], or an empty string if
+/// there is none.
 pub fn doubled_or_lost(bed: &Bed) -> String {
     let mut wrong = bed.read("doubled");
     let log = bed.read("log");
@@ -304,7 +307,7 @@ pub fn doubled_or_lost(bed: &Bed) -> String {
         wrong += &format!("steady ones were started again: {log}");
     }
     let mut seen: HashMap<String, u32> = HashMap::new();
-    // The last line may be being written.
+    // The last line may still be incomplete.
     for line in bed.read("starts").split_inclusive('\n').filter(|line| line.ends_with('\n')) {
         let start = line.rsplit_once(' ').expect("three words").0;
         *seen.entry(start.to_owned()).or_default() += 1;

@@ -1,12 +1,13 @@
-//! The daemon is killed a thousand times, each time just after something was decided: what it wrote to its journal then
-//! is what the test waits for. The trees are random: strategies, order, readiness, back-off, pools, services that crash, words
-//! of persons.
+//! Kills the daemon a thousand times, each time just after it has written a decision to its state log. The
+//! trees are random in their strategies, order, readiness, backoff, pools, crashing services and operator
+//! commands.
 //!
-//! After each kill: who is steady has its process and generation, words stand, counts have not gone back. In the end:
-//! no generation twice, no two processes of one service at once, every crash counted once, nothing left.
+//! After each kill, stable services must have the same PID and generation, operator commands must still be in
+//! effect, and no counter may have decreased. At the end, no generation may have been used twice and no
+//! service may have run twice at once. Every crash must have been counted once, and no process may be left.
 //!
-//! `WOODWARD_SEED` sets the first seed, `WOODWARD_KILLS` the number of kills. The keeper lets a daemon that dies often
-//! rest a second, so several trees are tried side by side.
+//! `WOODWARD_SEED` sets the first seed, and `WOODWARD_KILLS` the number of kills. The keeper waits a second
+//! before it restarts a daemon that dies often, so several trees run in parallel.
 
 use std::collections::HashMap;
 use std::fmt::Write;
@@ -20,17 +21,17 @@ use crate::support::bed::{Bed, kill};
 use crate::support::daemon::daemon_pid;
 use crate::support::random::Random;
 
-/// Trees side by side.
+/// The number of trees that run in parallel.
 const TREES: u64 = 12;
-/// Kills, all trees together.
+/// The total number of kills across all trees.
 const KILLS: u64 = 1000;
 
-/// What is known of a tree that was made up.
+/// The paths of a random tree, grouped by their expected behaviour.
 #[derive(Default)]
 struct Known {
-    /// Nothing ever stops them.
+    /// Services that are never stopped or restarted.
     steady: Vec<String>,
-    /// They crash, and nothing else is restarted with them: (supervisor, service).
+    /// Services that crash and restart without their siblings, as pairs of supervisor and service.
     alone: Vec<(String, String)>,
     held: Option<String>,
     stopped: Option<String>,
@@ -38,9 +39,12 @@ struct Known {
     pools: Vec<String>,
 }
 
-/// A service that writes down its start, and whether the process before still lives; `then` is what it does. Without a
-/// process beside the shell: hundreds of them start each second, so that a number soon belongs to somebody else. A line of
-/// `starts` ends with a dot: who is killed while it writes over the end of a page leaves half of one.
+/// Returns a service command that logs its start, checks whether its previous process is still alive, and
+/// then runs `then`.
+///
+/// It avoids extra processes, because hundreds of services start each second and PIDs are soon reused. Each
+/// line of `starts` ends with a dot, because a process that is killed while it writes across a page boundary
+/// leaves half a line.
 fn command(then: &str) -> String {
     let text = format!(
         "IFS=/; set -- $WOODWARD_PATH; IFS=.; f=\"pid.$*\"; unset IFS; p=; {{ read -r p < $f; }} 2>/dev/null; \
@@ -53,8 +57,11 @@ fn command(then: &str) -> String {
 
 const FOREVER: &str = "exec sleep 1000";
 
-/// Crashes after this many milliseconds, between the files `begun` and `calm`. Not before: on a busy machine a group whose first
-/// child crashes faster than its last one starts is never up, and what stands behind it never begins.
+/// Returns a script that crashes after this many milliseconds, once the file `begun` exists and until the
+/// file `calm` does.
+///
+/// It must not crash earlier. On a busy machine, a group whose first child crashes before its last one has
+/// started never comes up, and the children after it never start.
 fn crash(after: usize) -> String {
     format!("until [ -e begun ]; do sleep 0.05; done; [ -e calm ] && {FOREVER}; sleep 0.{after:03}; exit 1")
 }
@@ -125,7 +132,7 @@ fn random_tree(random: &mut Random) -> (String, Known) {
     (text, known)
 }
 
-/// Rows by path.
+/// Status rows by path.
 type Rows = HashMap<String, Value>;
 
 fn rows(bed: &Bed) -> Rows {
@@ -144,7 +151,7 @@ fn identity(rows: &Rows, path: &str) -> (Value, Value) {
     (rows[path]["pid"].clone(), rows[path]["generation"].clone())
 }
 
-/// Waits until the journal has grown this many times, but not for ever: a tree may be quiet.
+/// Waits until the state log has grown `n` times, with a timeout because a tree may be idle.
 fn wait_for_decisions(journal: &PathBuf, n: usize) {
     let length = || std::fs::metadata(journal).map_or(0, |file| file.len());
     let (mut before, mut seen) = (length(), 0);
@@ -173,7 +180,7 @@ fn one_tree(seed: u64, kills: u64) {
     bed.ask(&["stop", stopped]);
     for name in ["ada", "bob"] {
         bed.ask(&["start", "t/pool", "--arg", &format!("name={name}")]);
-        // It is up before its shell has written anything.
+        // The instance is up before its shell has written anything.
         bed.wait("its name", |bed| bed.read("arguments").ends_with(&format!("{name}\n")));
     }
     let instances = ["t/pool/w#1", "t/pool/w#2"];

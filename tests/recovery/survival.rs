@@ -1,4 +1,4 @@
-//! The daemon dies, the services do not notice.
+//! The daemon dies, and the services keep running.
 
 use std::cell::RefCell;
 use std::fs;
@@ -15,7 +15,7 @@ fn three() -> String {
     format!("id = \"t\"\nintensity = 1000\n{}{}{}", child("a"), child("b"), child("c"))
 }
 
-/// Services started in order may write in another one.
+/// Returns the logged starts, sorted because services that start in order may still write out of order.
 fn starts(bed: &Bed) -> Vec<String> {
     let mut all: Vec<String> = bed.read("log").lines().map(String::from).collect();
     all.sort();
@@ -69,7 +69,8 @@ fn a_service_that_ended_without_a_daemon_is_restarted_by_the_next_one() {
     bed.stop();
 }
 
-/// Puts the processes of a service into the group that its generation would have there: `t/s/17`, not `t/s+17`.
+/// Moves the processes of a service into the cgroup that the first release would have used: `t/s/17` instead
+/// of `t/s+17`.
 fn as_the_first_release_has_it(bed: &Bed, path: &str, processes: &[i32]) {
     let own = bed.control_group(path);
     let id = path.rsplit('/').next().expect("a path has an id");
@@ -217,7 +218,7 @@ fn a_new_daemon_tells_what_happened_before_its_birth() {
     let after = bed.ask(&["events", "--json"]);
     assert!(after.starts_with(&told), "{told}\n---\n{after}");
     assert_eq!(after.matches("daemon started").count(), 2);
-    // The chain of the crash is the same; what follows it is of another moment.
+    // The incident is unchanged. The part that follows it describes the present, so it differs.
     let chain = |text: &str| text.split("\nnow ").next().map(str::to_owned);
     assert_eq!(chain(&bed.ask(&["why", "t/b"])), chain(&first));
     let numbers = after
@@ -249,7 +250,7 @@ fn a_copy_of_the_state_of_a_woodward_that_runs_harms_none_of_its_services_as_roo
     let copy = bed.path().join("restored");
     let mut cp = Command::new("cp");
     cp.args(["-r", "--no-target-directory"]).arg(bed.path().join("state")).arg(&copy);
-    // Sockets are no files.
+    // `cp` may fail on the sockets, which does not matter here.
     let _ = cp.stderr(Stdio::null()).status();
     let try_it = |line: &[&str]| {
         let mut command = bed.command();
@@ -279,7 +280,7 @@ fn without_any_daemon_the_last_facts_are_read_all_the_same() {
     kill(room, libc::SIGKILL);
     let _ = bed.wait_for_the_end();
     bed.wait("the end of the daemon, which may be writing", |_| !lives(room));
-    // Nothing but the run state may have them.
+    // After this, only the run state has the events.
     fs::remove_dir_all(state.join("t/history")).expect("it is there");
     let ask = |verb: &[&str]| {
         let mut command = bed.command();
@@ -310,14 +311,14 @@ fn a_kernel_that_fails_again_and_again_costs_no_service() {
         let facts = String::from_utf8_lossy(&facts).into_owned();
         facts.lines().filter(|line| line.contains("kernel_failed")).map(str::to_owned).collect()
     };
-    // Three within ten seconds end the daemon: a machine that takes longer for three needs more of them.
+    // Three failures within ten seconds make the daemon exit. A slow machine may need more than three.
     let (begin, mut failures) = (Instant::now(), 0);
     let last = RefCell::new(String::new());
     while !last.borrow().contains("the daemon exits") {
         assert_eq!(daemon_pid(&bed), Some(first));
         assert!(!bed.client(&["hold", "t/b"]).status.success());
         failures += 1;
-        // Asked once more, nobody might answer: the daemon may have ended meanwhile.
+        // The last event is kept from this query, because the daemon may have exited before another one.
         bed.wait("the failure to be told", |bed| {
             let mut told = told(bed);
             let all = told.len() == failures;
@@ -350,7 +351,7 @@ fn words_of_persons_survive_the_daemon() {
             }
         }
     }
-    // Still held: an end is noted, and nothing follows.
+    // The service is still held, so its exit is recorded but causes no restart.
     kill(bed.pid("t/a"), libc::SIGKILL);
     bed.wait("the end", |bed| bed.state("t/a") == "stopped");
     kill_the_daemon(&bed);
@@ -379,7 +380,7 @@ fn a_back_off_goes_on_and_restarts_count_on() {
     assert_eq!((row["state"].as_str(), &row["restarts"]), (Some("backoff"), &1.into()));
     assert_eq!(row["next"].as_str().expect("a time")[..14], next[..14]);
     assert_eq!(bed.row("t")["limit"]["used"], 2);
-    // One too many, over three daemons.
+    // This crash exceeds the limit, which has been counted across three daemons.
     let keeper = bed.daemon();
     kill(bed.pid("t/b"), libc::SIGKILL);
     let mut bed = bed;
@@ -419,7 +420,7 @@ fn what_is_being_stopped_when_the_daemon_dies_is_stopped_by_the_next_one() {
     let bed = Bed::up(&text);
     let pid = bed.pid("t/a");
     let mut asked = bed.command().args(["stop", "t/a"]).spawn().expect("the program can be started");
-    // It may be over before anybody looks.
+    // The stop may finish before the test sees the `stopping` state.
     bed.wait("the stop", |bed| bed.state("t/a") != "up");
     kill_the_daemon(&bed);
     asked.wait().expect("our own child can be waited for");
@@ -452,7 +453,7 @@ fn what_a_service_says_while_no_daemon_listens_is_heard_by_the_next_one() {
     bed.stop();
 }
 
-/// SIGTERM to the keeper: everything must end without a daemon's help.
+/// Sends SIGTERM to the keeper, and checks that everything stops without the help of a daemon.
 fn check_stopped_by_the_keeper(mut bed: Bed) {
     kill(bed.daemon(), libc::SIGTERM);
     assert_eq!(bed.wait_for_the_end().code(), Some(75), "{}", bed.output());
@@ -469,7 +470,7 @@ fn with_a_stopped_daemon_sigterm_stops_everything() {
 #[test]
 fn with_a_daemon_that_dies_again_and_again_sigterm_stops_everything() {
     let bed = Bed::up(&three());
-    // What was applied is lost, and what lies on the disk is no tree.
+    // The applied configuration is lost, and the tree file on disk is invalid.
     bed.write("tree.toml", "id = ");
     bed.write("state/t/run/applied.json", "");
     kill(daemon_pid(&bed).expect("a daemon runs"), libc::SIGKILL);

@@ -1,4 +1,4 @@
-//! `woodward upgrade`: another file takes over from daemon and keeper, and the services do not notice.
+//! Tests `woodward upgrade`: a new binary replaces the daemon and the keeper, and the services keep running.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -13,7 +13,7 @@ use crate::recovery::keeper_death::{doubled_or_lost, restless};
 use crate::support::bed::{Bed, free_port, kill, lives, program};
 use crate::support::daemon::daemon_pid;
 
-/// How often it is done in a row under load.
+/// The number of consecutive upgrades under load.
 const TIMES: usize = 50;
 
 fn tree() -> String {
@@ -33,7 +33,8 @@ fn another_file_takes_over_and_services_stay_its_children() {
     let before = ["t/a", "t/b"].map(|path| (bed.pid(path), bed.generation(path)));
     let (keeper, daemon) = (bed.daemon(), daemon_pid(&bed).expect("a daemon runs"));
     let new = bed.path().join("new");
-    // Written by this process it could still be open in a child that another test has just forked, and not be executed.
+    // If this process wrote the copy, a child just forked by another test could still have it open, and
+    // executing it would fail.
     assert!(Command::new("cp").arg(program()).arg(&new).status().is_ok_and(|status| status.success()));
     let output = bed.ask(&["upgrade", "new"]);
     assert!(output.contains("t: woodward"), "{output}");
@@ -44,7 +45,7 @@ fn another_file_takes_over_and_services_stay_its_children() {
     bed.wait_until_up();
     assert_eq!(["t/a", "t/b"].map(|path| (bed.pid(path), bed.generation(path))), before);
     assert_eq!(before.map(|(pid, _)| parent(pid)), [keeper; 2]);
-    // Another run is refused as before, the end of a child is seen as before, and a stop leaves nothing.
+    // As before the upgrade, a second run is refused, exits are noticed, and a stop leaves nothing behind.
     let mut second = bed.command();
     second
         .arg("run")
@@ -75,11 +76,11 @@ fn a_file_that_fails_its_trial_changes_nothing() {
     check(Path::new("/bin/true"), "not a woodward binary that can take over");
     check(Path::new("/bin/false"), "its trial run failed");
     check(&text, "not executable");
-    // Nobody ever writes to it.
+    // No process ever writes to this pipe.
     let pipe = bed.path().join("pipe");
     nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).expect("a pipe can be made");
     check(&pipe, "not a regular file");
-    // What was applied counts, not what lies on the disk by now.
+    // The upgrade uses the applied configuration, not the current tree file.
     fs::write(bed.path().join("tree.toml"), "id = ").expect("written");
     bed.ask(&["upgrade"]);
     assert_ne!(daemon_pid(&bed), Some(daemon));
@@ -99,7 +100,7 @@ fn replaced_again_and_again_under_load_nothing_is_lost_and_nothing_doubled() {
     assert_eq!(["t/a", "t/b"].map(|path| (bed.pid(path), bed.generation(path))), before, "{}", bed.output());
     assert_eq!(before.map(|(pid, _)| parent(pid)), [bed.daemon(); 2]);
     assert_eq!(doubled_or_lost(&bed), "");
-    // They were its children all the time: every end has its status.
+    // The services remained children of the keeper throughout, so every exit has a status.
     assert!(!bed.output().contains("status unknown"), "{}", bed.output());
     bed.stop();
 }
@@ -121,7 +122,7 @@ fn no_line_is_lost_while_another_file_takes_over() {
     for line in lines.lines().filter_map(|line| line.split_once("line ")?.1.split_once(' ')) {
         output.entry(line.0.parse().expect("a number")).or_default().insert(line.1);
     }
-    // The last one may still be speaking.
+    // The last generation may still be writing.
     output.pop_last();
     let missing: Vec<_> = output.iter().filter(|(_, numbers)| numbers.len() != 10).collect();
     assert!(missing.is_empty(), "of {}: {missing:?}", output.len());

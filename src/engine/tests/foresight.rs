@@ -1,5 +1,7 @@
-//! Calm random worlds, in which nothing crashes: whatever plans are applied, and at whatever moment, in the end what
-//! runs is what is planned; and what [`Engine::foresee`] says before is what has happened after.
+//! Tests apply and its preview in random worlds where nothing crashes.
+//!
+//! Whatever plans are applied and whenever that happens, the running services eventually match the last plan.
+//! The result also matches what [`Engine::foresee`] predicted.
 
 #[path = "common/random.rs"]
 mod random;
@@ -26,13 +28,13 @@ struct QuietWorld {
     engine: Engine,
     now: Time,
     tree: Tree,
-    /// What will happen next, in any order.
+    /// Outcomes that will be delivered in random order.
     coming: Vec<Event>,
-    /// Who runs: generation and key by path; of a supervisor the key is 0.
+    /// The generation and key of each running path. A supervisor has key 0.
     runs: BTreeMap<String, (Gen, Key)>,
     requests: u64,
     answered: BTreeSet<u64>,
-    /// Requests that no stopped sibling can hold up.
+    /// The IDs of the apply requests. They must be answered even if a sibling is stopped.
     applies: Vec<u64>,
 }
 
@@ -94,7 +96,7 @@ impl QuietWorld {
         }
     }
 
-    /// Something of what is to come.
+    /// Delivers one random pending outcome, or fires the next timer. Returns false if there is neither.
     fn go_on(&mut self) -> bool {
         if self.coming.is_empty() {
             let Some(at) = self.engine.next_deadline() else { return false };
@@ -140,7 +142,7 @@ impl QuietWorld {
     }
 }
 
-/// Nothing is too late, nothing ends the tree.
+/// Removes the timeouts and the settings that could end the tree.
 fn settle(sup: &mut Supervisor) {
     let children = match &mut sup.children {
         Children::List(list) => list.iter_mut().collect(),
@@ -177,7 +179,7 @@ fn is_oneshot(tree: &Tree, path: &str) -> bool {
     matches!(child_at(tree, path), Some(Child { kind: Kind::Worker(Worker { oneshot: true, .. }), .. }))
 }
 
-/// Workers that must run now, with their keys.
+/// Collects the workers that must be running, with their keys.
 fn planned(above: &str, sup: &Supervisor, into: &mut BTreeMap<String, Key>) {
     let Children::List(list) = &sup.children else { return };
     for child in list.iter().filter(|child| child.restart != Restart::Temporary) {
@@ -229,7 +231,7 @@ fn in_the_end_what_runs_is_what_is_planned() {
         world.come_to_rest();
         let mut wanted = BTreeMap::new();
         planned("t", &world.tree.root, &mut wanted);
-        // What was temporary may have been over when it became something else.
+        // A temporary child may have exited for good before its restart type changed.
         wanted.retain(|path, _| !passing.iter().any(|p| path == p || path.starts_with(&format!("{p}/"))));
         for (path, key) in &wanted {
             assert_eq!(world.runs.get(path).map(|(_, key)| key), Some(key), "{path}");
@@ -260,8 +262,8 @@ fn what_is_foreseen_happens_and_nothing_else() {
             world.come_to_rest();
             let apply = world.another_plan();
             let (before, old) = (world.runs.clone(), world.tree.clone());
-            // What waits for one that is down starts if the new plan does not let it wait, and what is new may have
-            // to wait.
+            // A child that waits for a stopped dependency starts if the new plan removes that dependency. A
+            // new child may have to wait.
             let waited = world.waiting();
             let foreseen = world.engine.foresee("t", &apply).expect("a sound plan");
             world.apply(apply);

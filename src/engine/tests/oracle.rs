@@ -1,5 +1,5 @@
-//! The engine decides as Erlang/OTP does: every recorded scenario gives OTP's trace, event by event, report by report,
-//! whether outcomes come at once or late and in random order.
+//! Checks that the engine decides as Erlang/OTP does. Every recorded scenario must produce OTP's events and
+//! reports, whether outcomes arrive at once or late and in random order.
 
 #[path = "common/oracle.rs"]
 mod oracle;
@@ -38,7 +38,8 @@ fn late_outcomes_in_random_order_change_nothing() {
     check("scenarios", 3000, Some(6));
 }
 
-/// Ties the discipline of dependencies to OTP: every child `after` its predecessor is a list.
+/// Checks dependency order against OTP: a chain in which each child is `after` its predecessor must behave
+/// like a list.
 #[test]
 fn a_chain_of_dependencies_is_otp_rest_for_one() {
     let mut random = Random::new(1);
@@ -69,7 +70,7 @@ fn check(name: &str, count: usize, seed: Option<u64>) {
     }
 }
 
-/// Says which part differs first.
+/// Compares two traces, and reports the first part that differs.
 fn assert_same(expected: &Value, actual: &Value, scenario: &Value) {
     for part in ["init", "steps", "final", "stop", "leaked"] {
         let none = Vec::new();
@@ -97,7 +98,7 @@ fn read(file: &str) -> Vec<Value> {
     lines.map(|line| serde_json::from_str(&line.expect("a line")).expect("JSON")).collect()
 }
 
-// ---------------------------------------------------------------------- what happens in parallel is sorted
+// ---------------------------------------------------------------------- normalization: sorts parallel events
 
 fn normal(trace: &Value, scenario: &Value) -> Value {
     let none = Vec::new();
@@ -127,7 +128,8 @@ fn normal_step(step: &Value, action: &Value) -> Value {
     json!({"result": step["result"], "events": events, "reports": reports})
 }
 
-/// The old subtree of a killed supervisor ends beside what its parent does: right behind the kill, sorted.
+/// The children of a killed supervisor exit in parallel with its parent's reaction. This moves their exits
+/// directly after the kill, in sorted order.
 fn orphans_first(killed: &str, events: Vec<Value>) -> Vec<Value> {
     let started = |e: &&Value| e[0] == "start" || e[0] == "sup_start";
     let new: HashSet<(String, String)> =
@@ -143,7 +145,7 @@ fn orphans_first(killed: &str, events: Vec<Value>) -> Vec<Value> {
     rest.into_iter().chain(orphans).chain(tail).collect()
 }
 
-/// Instances of a pool stop in parallel.
+/// Sorts the stops of pool instances, which happen in parallel.
 fn sort_instances(events: &mut [Value]) {
     let pool =
         |e: &Value| (e[0] == "stop" && e[1].as_str().is_some_and(|p| p.contains('#'))).then(|| instance(e).0);
@@ -180,7 +182,8 @@ fn sort_runs(list: &mut [Value], group: impl Fn(&Value) -> Option<Value>) {
 
 // ---------------------------------------------------------------------- chains
 
-/// Permanent children under `rest_for_one`, now and then a start that fails; then crashes, one at a time.
+/// Generates a scenario of permanent children under `rest_for_one`, with occasional failed starts and then
+/// single crashes.
 fn random_chain(random: &mut Random, number: u64) -> Value {
     let mut workers = Vec::new();
     let root = random_level(random, "root", 1, &mut workers);

@@ -1,9 +1,16 @@
-//! Random worlds: whatever happens, and in whatever order, the invariants hold.
+//! Property tests: the engine's invariants hold in random worlds, whatever happens and in whatever order.
 //!
-//! No panic; every request is answered exactly once; at most one live generation per path; nothing is started while its
-//! supervisor is not open or is stopping; by list one start at a time, and stops in reverse order; by dependencies
-//! nothing starts before what it is `after`; restarts stay within the limit; every stop ends, and nothing runs then. The seed of a failing world is printed with the path of a file
-//! that `woodward replay` steps through. `WOODWARD_WORLDS` sets how many worlds, `WOODWARD_SEED` the first.
+//! * The engine does not panic.
+//! * Every request is answered exactly once.
+//! * Each path has at most one live generation.
+//! * No child starts while its supervisor is not open or is stopping.
+//! * In listed order, children start one at a time and stop in reverse order.
+//! * In dependency order, no child starts before its dependencies.
+//! * Restarts stay within the limit.
+//! * Every stop finishes and leaves nothing running.
+//!
+//! A failure prints its seed and the path of a file for `woodward replay`. `WOODWARD_WORLDS` sets the number
+//! of worlds, and `WOODWARD_SEED` the first seed.
 
 #[path = "common/random.rs"]
 mod random;

@@ -1,4 +1,4 @@
-//! The rules that go beyond OTP, one by one.
+//! Scripted tests for the supervision rules that go beyond OTP.
 
 #[path = "rules/essential.rs"]
 mod essential;
@@ -30,7 +30,7 @@ fn the_next_by_list_waits_for_readiness() {
 
 #[test]
 fn a_lonely_restart_does_not_wait_for_readiness() {
-    // Two siblings with slow readiness come back side by side, not one after the other.
+    // Two siblings that are slow to become ready restart in parallel.
     check(
         "supervisor t intensity=5
          worker t/a probe
@@ -167,7 +167,7 @@ fn the_parent_is_open_while_a_child_supervisor_waits_for_readiness() {
     );
 }
 
-// ---------------------------------------------------------------------- stop overtakes start
+// ---------------------------------------------------------------------- a stop interrupts a start
 
 #[test]
 fn a_stop_from_above_overtakes_a_start() {
@@ -185,7 +185,7 @@ fn a_stop_from_above_overtakes_a_start() {
 
 #[test]
 fn a_start_in_flight_is_asked_when_its_turn_comes() {
-    // By then it may be up, or have failed: no retry, no report.
+    // By its turn the child may be up, or may have failed. A failure is then neither retried nor reported.
     check(
         "supervisor t intensity=5
          worker t/a
@@ -232,7 +232,7 @@ fn a_supervisor_stopped_before_it_is_open_opens_and_ends() {
     assert!(!effects.iter().any(|e| matches!(e, Effect::Start { .. })));
 }
 
-// ---------------------------------------------------------------------- how ends are read
+// ---------------------------------------------------------------------- exit statuses and health checks
 
 #[test]
 fn restart_prevent_parks_at_once_and_uncounted() {
@@ -354,7 +354,7 @@ fn what_does_not_die_is_stuck_and_can_be_abandoned() {
     );
 }
 
-// ---------------------------------------------------------------------- back-off
+// ---------------------------------------------------------------------- backoff
 
 #[test]
 fn a_restart_counts_at_once_and_starts_later() {
@@ -545,7 +545,7 @@ fn a_child_supervisor_that_gives_up_while_starting_is_a_failed_start_of_its_pare
     );
 }
 
-// ---------------------------------------------------------------------- accounts, parking
+// ---------------------------------------------------------------------- per-child limits and parking
 
 #[test]
 fn an_account_of_its_own_parks_only_the_child() {
@@ -838,7 +838,7 @@ fn below_a_supervisor_that_is_down_there_is_nobody() {
 
 #[test]
 fn a_subtree_shares_its_deadline_out() {
-    // Three times 5 s within 3 s: the first hang leaves something for the last in line.
+    // Three timeouts of 5 s must fit into 3 s, so the first hanging child has to leave time for the last one.
     check(
         "supervisor t
          worker t/a

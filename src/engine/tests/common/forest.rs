@@ -1,16 +1,16 @@
-//! Random trees.
+//! Generates random trees.
 
 use crate::random::Random;
 use std::time::Duration;
 use woodward_engine::event::Key;
 use woodward_engine::spec::*;
 
-/// What kind of trees.
+/// The features that random trees may use.
 #[derive(Clone, Copy, Debug)]
 pub struct Flavour {
-    /// Share of supervisors by dependencies, in percent.
+    /// The percentage of supervisors that use dependency order.
     pub dependencies: u64,
-    /// Only what OTP has.
+    /// Use only features that OTP has.
     pub plain: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Another plan made of a plan: a few random changes, and it stays sound.
+//! Derives a new valid plan from an existing one by making a few random changes.
 
 use crate::forest::{Flavour, random_child};
 use crate::random::Random;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use woodward_engine::event::Key;
 use woodward_engine::spec::*;
 
-/// One to four changes.
+/// Makes one to four random changes to a tree.
 pub fn mutate(random: &mut Random, flavour: Flavour, tree: &mut Tree) {
     for _ in 0..1 + random.below(4) {
         change(random, flavour, &mut tree.root, 1);

@@ -1,7 +1,8 @@
-//! A scenario run against the engine, and its trace.
+//! Runs an OTP scenario against the engine and records its trace.
 //!
-//! Everything that is supervision comes from the engine. The world around it, which is fake, keeps what in OTP is not
-//! the supervisor's either: attempts and their outcomes, who runs, how a worker reacts when asked to stop.
+//! All supervision decisions come from the engine. The simulated world provides what is not the supervisor's
+//! job in OTP either: the outcomes of start attempts, the running processes, and how a worker reacts to a
+//! stop request.
 
 use serde_json::{Value, json};
 use std::collections::{HashMap, HashSet, VecDeque};
@@ -14,7 +15,7 @@ use woodward_engine::{
     Effect, Engine, Event, Exit, FailedStart, Gen, Key, PathId, Reason, Reply, ReqId, Time, Verb, What,
 };
 
-/// The trace of one scenario. With a seed, outcomes come late and in random order.
+/// Runs a scenario and returns its trace. With a seed, outcomes are delivered late and in random order.
 pub fn run(scenario: &Value, seed: Option<u64>) -> Value {
     let mut world = World::new(seed);
     let root = &scenario["root"];
@@ -55,22 +56,22 @@ pub fn run(scenario: &Value, seed: Option<u64>) -> Value {
 struct World {
     engine: Engine,
     now: Time,
-    /// What the engine's keys mean.
+    /// The worker definitions, indexed by the engine's keys.
     workers: Vec<Value>,
-    /// Specifications by path, as the current incarnation above has them.
+    /// The specification of each path, as the current incarnation of its supervisor has it.
     in_force: HashMap<String, Value>,
-    /// Children asked for and not yet answered.
+    /// The specifications of `start_child` requests that have not been answered yet.
     asked_for: HashMap<String, Value>,
     attempts: HashMap<String, u64>,
     numbers: HashMap<Gen, u64>,
-    /// Who runs, workers and supervisors.
+    /// The running workers and supervisors, by path.
     live: HashMap<String, Gen>,
     runs: HashMap<Gen, (String, usize)>,
     ran: HashSet<String>,
-    /// Generations of workers.
+    /// The generations of all workers that were ever started.
     workers_ever: HashSet<Gen>,
     hanging: HashSet<Gen>,
-    /// Outcomes on their way.
+    /// Outcomes that have not been delivered yet.
     events: VecDeque<Event>,
     random: Option<u64>,
     replies: HashMap<ReqId, Reply>,
@@ -207,7 +208,7 @@ impl World {
         }
     }
 
-    /// The worker ends by itself, or is killed from outside.
+    /// Makes a worker exit by itself, or kills it from outside.
     fn exit(&mut self, path: &str, why: &str) -> Value {
         match self.live.get(path).copied().filter(|g| self.runs.contains_key(g)) {
             Some(generation) => {
@@ -271,7 +272,8 @@ impl World {
         Request { id: self.ask(sup, verb), sup: sup.into(), once_ran, is_spec, asked_for }
     }
 
-    /// What OTP would say: there an instance is a pid, and one that has ended is still a pid.
+    /// Returns the reply as OTP would give it. OTP identifies an instance by its PID, which remains a valid
+    /// argument after the instance has exited.
     fn answer(&mut self, request: Request) -> Value {
         if let Some(path) = request.asked_for {
             self.asked_for.remove(&path);
@@ -323,7 +325,7 @@ impl World {
         Value::Array(lists.collect())
     }
 
-    // ------------------------------------------------------------------ the fake world
+    // ------------------------------------------------------------------ the simulated world
 
     fn ask(&mut self, path: &str, verb: Verb) -> ReqId {
         self.requests += 1;
@@ -341,7 +343,7 @@ impl World {
         self.effects = effects;
     }
 
-    /// Delivers outcomes until none is on its way.
+    /// Delivers outcomes until none is left.
     fn deliver(&mut self) {
         while let Some(event) = self.next_event() {
             self.tell(event);
@@ -355,7 +357,7 @@ impl World {
         self.events.swap_remove_back(i)
     }
 
-    /// Until nothing more happens by itself. Only a worker that does not react to its supervisor takes time.
+    /// Runs until nothing more happens by itself. Time advances only while a worker ignores a stop request.
     fn rest(&mut self) {
         self.deliver();
         while !self.hanging.is_empty() {
@@ -424,7 +426,7 @@ impl World {
         }
     }
 
-    /// Counts an attempt and looks up what becomes of it.
+    /// Counts a start attempt and returns the outcome that the scenario specifies for it.
     fn attempt(&mut self, path: &str, generation: Gen, outcomes: &Value) -> String {
         let n = self.attempts.entry(path.into()).or_default();
         *n += 1;
@@ -450,7 +452,7 @@ impl World {
         }
     }
 
-    /// A fact becomes a line of the trace or a report.
+    /// Converts a [`What`] into a trace line or an OTP report.
     fn record(&mut self, id: PathId, generation: Gen, what: What) {
         let path = self.engine.path(id);
         let n = self.numbers.get(&generation).copied().unwrap_or(0);
@@ -496,7 +498,7 @@ impl World {
     }
 }
 
-/// A request on its way.
+/// A request that was sent to the engine, with the context needed to interpret its reply.
 struct Request {
     id: ReqId,
     sup: String,

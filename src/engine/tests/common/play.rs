@@ -1,26 +1,26 @@
-//! A tiny stage for rule tests: a tree and a script, as text.
+//! A small script interpreter for the rule tests.
 //!
-//! The tree is written as in a replay file, without the events; its root is `t`. A line of the script is
-//! `WHAT HAPPENS => WHAT FOLLOWS`. Supervisors open at once, workers with `key=0` start at once, those with another key
-//! when the script says so. Paths are below `t`.
+//! The tree is written as in a replay file, without the events, and its root is `t`. Each line of the script
+//! has the form `INPUT => EXPECTED OUTPUT`, with paths relative to `t`. Supervisors open at once and workers
+//! with `key=0` start at once. Workers with another key start when the script says so.
 //!
-//! | happens | |
+//! | input | meaning |
 //! |---|---|
-//! | `boot` | the tree is added |
-//! | `found a=ready b=ended` | instead: a new engine adopts it with what was found |
-//! | `a started`, `a ready`, `a declined`, `a failed`, `a sick` | an outcome of the running generation |
-//! | `a extended 500` | it needs so many milliseconds more |
-//! | `a exit 1`, `a signal 9` | it ends |
-//! | `apply of NAME` | another plan |
-//! | `at 500` | the clock reaches 500 ms, every deadline on the way is told |
+//! | `boot` | adds the tree |
+//! | `found a=ready b=ended` | instead of `boot`: a new engine adopts these processes |
+//! | `a started`, `a ready`, `a declined`, `a failed`, `a sick` | an outcome of the current generation |
+//! | `a extended 500` | the child asks for 500 ms more |
+//! | `a exit 1`, `a signal 9` | the child exits |
+//! | `apply of NAME` | applies a named plan |
+//! | `at 500` | advances the clock to 500 ms and fires all timers on the way |
 //! | `a: stop`, `s: terminate_child a`, ... | a request |
 //!
-//! | follows | |
+//! | output | meaning |
 //! |---|---|
-//! | `open s`, `close s`, `start a`, `ask a`, `kill a` | effects; after `ask` the milliseconds it is given |
-//! | `restart a 1`, `backoff a 500`, `limit a`, `parked a`, `ready s` | facts; a back-off with its end |
-//! | `reply ok` | an answer |
-//! | `ended gave_up` | the tree |
+//! | `open s`, `close s`, `start a`, `ask a 5000`, `kill a` | effects; `ask` is a stop request with its timeout in ms |
+//! | `restart a 1`, `backoff a 500`, `limit a`, `parked a`, `ready s` | history events; `backoff` has its end time |
+//! | `reply ok` | the reply to a request |
+//! | `ended GaveUp` | the end of the tree |
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -32,13 +32,13 @@ use woodward_engine::{
     What,
 };
 
-/// Plays a script; every line must be followed by exactly what it says.
+/// Runs a script and checks that each input produces exactly the expected output.
 #[track_caller]
 pub fn check(tree: &str, script: &str) {
     play(Stage::new(tree), script);
 }
 
-/// The same with other plans to be applied, by name.
+/// Like [`check`], with named plans that the script can apply.
 #[track_caller]
 pub fn check_apply(tree: &str, plans: &[(&str, &str)], script: &str) -> Stage {
     let mut stage = Stage::new(tree);
@@ -56,10 +56,11 @@ fn play(mut stage: Stage, script: &str) -> Stage {
     stage
 }
 
+/// An engine driven by script lines.
 pub struct Stage {
     pub engine: Engine,
     pub now: Time,
-    /// What an engine before this one saved.
+    /// The state saved by a previous engine, used by `found`.
     pub saved: Saved,
     boot: Option<Event>,
     plans: HashMap<String, Event>,
@@ -94,7 +95,7 @@ impl Stage {
         }
     }
 
-    /// Keeps a tree under a name, for `apply of NAME`.
+    /// Registers a plan under a name, for `apply of NAME`.
     pub fn plan(&mut self, name: &str, tree: &str) {
         let (definitions, keys) = tree.rsplit_once("keys ").unwrap_or((tree, ""));
         let replay: Replay =
@@ -111,7 +112,7 @@ impl Stage {
         Event::Request { id: ReqId(self.requests), path, verb }
     }
 
-    /// What applying a plan would do.
+    /// Returns what applying a plan would do.
     pub fn foresee(&self, plan: &str) -> Vec<Prospect> {
         match &self.plans[plan] {
             Event::Request { path, verb: Verb::Apply(apply), .. } => {
@@ -121,11 +122,12 @@ impl Stage {
         }
     }
 
-    /// What has followed since the last call.
+    /// Returns the output since the last call.
     pub fn follows(&mut self) -> String {
         std::mem::take(&mut self.follows).join(", ")
     }
 
+    /// Executes the input part of one script line.
     pub fn happens(&mut self, what: &str) {
         let words: Vec<&str> = what.split_whitespace().collect();
         let generation = |who: &str| {
@@ -158,7 +160,8 @@ impl Stage {
         self.tell(event);
     }
 
-    /// In place of `boot`: a new engine takes over. `a=ready`, `a=started`, `a=ended`; `a=ready:1`: running key 1.
+    /// Lets a new engine adopt the tree, instead of `boot`. Each word is like `a=ready`, `a=started` or
+    /// `a=ended`; `a=ready:1` means that it runs key 1.
     fn adopt(&mut self, found: &[&str]) {
         let Some(Event::Request { verb: Verb::AddTree(tree), .. }) = self.boot.take() else {
             panic!("one boot")

@@ -1,4 +1,4 @@
-//! Random numbers from a seed (splitmix64): a failing case can be repeated.
+//! Seeded random numbers (splitmix64), so that a failing case can be repeated.
 
 pub struct Random(u64);
 

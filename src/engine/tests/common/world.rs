@@ -1,7 +1,7 @@
-//! A random world: a random forest, and everything that can happen to it, late, twice and at the wrong moment.
+//! A simulated world with a random tree, in which any event can arrive late, twice or at the wrong moment.
 //!
-//! The world keeps its own books and checks the invariants of the engine against them. What the engine was told is
-//! recorded; a broken invariant becomes a replay file.
+//! The world tracks the expected state itself and checks the engine's invariants against it. All input is
+//! recorded, so that a violation can be saved as a replay file.
 
 use crate::forest::{Flavour, random_child, random_tree};
 use crate::mutate::mutate;
@@ -17,18 +17,18 @@ use woodward_engine::{
     Apply, Effect, Engine, Event, Exit, Fate, Found, Gen, Reason, Reply, ReqId, Saved, Time, Verb, What,
 };
 
-/// What kind of worlds.
+/// The features and faults that a random world includes.
 #[derive(Clone, Copy, Debug)]
 pub struct Mix {
-    /// Share of supervisors by dependencies, in percent.
+    /// The percentage of supervisors that use dependency order.
     pub dependencies: u64,
-    /// Only what OTP has.
+    /// Use only features that OTP has.
     pub plain: bool,
-    /// Events that fit nothing, in percent.
+    /// The percentage of steps that add a stale or invalid event.
     pub nonsense: u64,
-    /// The daemon dies and a new engine adopts, in percent of the steps.
+    /// The percentage of steps in which the daemon dies and a new engine adopts the tree.
     pub deaths: u64,
-    /// Another plan is applied, in percent of the steps.
+    /// The percentage of steps in which a new plan is applied.
     pub applies: u64,
 }
 
@@ -40,9 +40,9 @@ impl Mix {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Run {
-    /// Start or open emitted, no outcome told.
+    /// The engine has emitted `Start` or `Open`, and no outcome has been delivered.
     Asked,
-    /// Started told.
+    /// `Started` has been delivered.
     Started,
     Ready,
 }
@@ -70,10 +70,10 @@ pub struct World {
     /// Supervisors whose children may run.
     open: HashMap<String, Gen>,
     ending: HashSet<String>,
-    /// Specifications seen, by path.
+    /// The order and strategy of each supervisor, by path.
     orders: HashMap<String, (Order, Strategy)>,
     position: HashMap<String, usize>,
-    /// By dependencies: whom it is `after`.
+    /// The `after` dependencies of each path.
     after: HashMap<String, Vec<String>>,
     windows: HashMap<String, Vec<u64>>,
     unanswered: HashSet<ReqId>,
@@ -81,16 +81,17 @@ pub struct World {
     last_gen: u64,
     ended: usize,
     suspended: HashSet<String>,
-    /// Supervisors that were given another order of children.
+    /// Supervisors whose children an apply may have reordered.
     moved: HashSet<String>,
-    /// Supervisors that were given another discipline, children that were given others to be after.
+    /// Supervisors whose `order` has changed, and children whose dependencies have changed. Start order is
+    /// not checked for them.
     strange: HashSet<String>,
     names: Vec<String>,
     effects: Vec<Effect>,
-    /// What an embedder that saves what has changed has written down.
+    /// The state as stored by an embedder that saves only the changed paths.
     kept: BTreeMap<String, SavedPath>,
     changed: Vec<PathId>,
-    /// A new engine takes over: what it opens has been open.
+    /// A new engine is adopting the tree, so the supervisors that it opens may already have been open.
     adopting: bool,
     /// The last start attempt.
     starting: Gen,
@@ -160,7 +161,7 @@ impl World {
         }
     }
 
-    /// A whole life.
+    /// Starts the tree, runs this many random steps, and stops it.
     pub fn live(&mut self, steps: usize) {
         let tree = Box::new(self.tree.clone());
         self.ask("t", Verb::AddTree(tree));
@@ -193,7 +194,7 @@ impl World {
         }
     }
 
-    /// Some process goes on with what it is doing.
+    /// Lets a random process take its next step.
     fn progress(&mut self) {
         let moving: Vec<Gen> =
             self.processes.iter().filter(|(_, p)| !p.hangs || p.killed).map(|(g, _)| *g).collect();
@@ -296,7 +297,8 @@ impl World {
         let (to, verb) = match self.random.below(if self.mix.plain { 11 } else { 22 }) {
             0 => {
                 let name = format!("d{}", self.random.below(4));
-                // The same name always means the same child: what is refused and what runs cannot be mixed up.
+                // A name always produces the same specification, so a refused child cannot be confused with a
+                // running one.
                 let seed =
                     format!("{above}/{name}").bytes().fold(7, |h: u64, b| h.wrapping_mul(31) + u64::from(b));
                 let child =
@@ -333,7 +335,8 @@ impl World {
         self.ask(&to, verb);
     }
 
-    /// From now on by another plan. Supervisors whose children changed place or discipline are in between for a while.
+    /// Applies a randomly changed plan. Ordering checks are suspended for supervisors whose order may have
+    /// changed.
     fn apply(&mut self) {
         let mut tree = self.tree.clone();
         mutate(&mut self.random, self.mix.flavour(), &mut tree);
@@ -357,7 +360,7 @@ impl World {
         self.ask("t", Verb::Apply(Box::new(apply)));
     }
 
-    /// What a person gives up on is not the engine's any more.
+    /// Sends `Abandon` and forgets the process, since the engine no longer tracks it.
     fn abandon(&mut self, path: &str) {
         let abandoned = self
             .live
@@ -376,7 +379,7 @@ impl World {
         let known = self.processes.contains_key(&old);
         let event = match self.random.below(8) {
             0 if !known => Event::Started { generation: old },
-            // A generation that is ready may be told to be so again, and one that is up can decline nothing.
+            // A ready generation may be reported as ready again, but a running one cannot decline.
             1 => Event::Ready { generation: self.somebody(Run::Ready).unwrap_or(Gen(0)) },
             2 if !known => Event::Declined { generation: old },
             3 if !known => Event::Failed { generation: old, why: FailedStart::TooLate },
@@ -401,12 +404,14 @@ impl World {
         self.tell(Event::Tick);
     }
 
-    /// A new engine takes over what runs. Some of it ended meanwhile, of some nobody knows; what was saved may be lost.
+    /// Replaces the engine with a new one that adopts the running processes. Some of them may have exited or
+    /// not be found, and the saved state may be lost.
     fn die_and_adopt(&mut self) {
         if self.processes.is_empty() || self.ended > 0 {
             return;
         }
-        // In between two plans: some of what was there is planned no more, and who is on its way may stand behind others.
+        // During an apply, some children are no longer planned, and a starting child may now come after
+        // others.
         let applied = !self.moved.is_empty();
         self.strange.extend(self.moved.drain());
         let whole = self.engine.save();
@@ -469,7 +474,7 @@ impl World {
         self.kept = whole.into_iter().map(|saved| (saved.path.clone(), saved)).collect();
         self.check(effects);
         self.adopting = false;
-        // Ends that nobody had looked at are looked at now, and who was ending may end.
+        // The new engine handles pending exits at once, and a stopping supervisor may finish.
         let is_news = |path: &SavedPath| {
             let state = path.child.as_ref().map(|child| child.state);
             let ends = path.child.as_ref().and_then(|child| child.supervisor.as_ref()?.ending).is_some();
@@ -480,7 +485,7 @@ impl World {
         }
     }
 
-    /// What was written down path by path is what is saved at once.
+    /// Checks that the incrementally saved state equals a full save.
     fn check_kept(&self, whole: &[SavedPath]) {
         let comparable = |path: &SavedPath| {
             let mut path = path.clone();
@@ -501,12 +506,13 @@ impl World {
         assert!(more.is_empty(), "{more:?} is not to be remembered any more");
     }
 
-    /// Nothing ended meanwhile: accounts, words of persons and delays are as they were.
+    /// Checks that restart counts, operator overrides and delays have survived an adoption during which
+    /// nothing exited.
     fn check_restored(&self, before: &[SavedPath]) {
         let after = self.engine.save();
         for old in before {
             let Some(new) = after.paths.iter().find(|new| new.path == old.path) else {
-                // Added by request, or never started.
+                // The child was added by a request, or was never started.
                 assert!(old.path.contains("/d") || old.generation == Gen(0), "{old:?} is forgotten");
                 continue;
             };
@@ -517,13 +523,13 @@ impl World {
                 old.path
             );
             let (Some(was), Some(is)) = (&old.child, &new.child) else { continue };
-            // What was ending may have ended, since nothing of it runs.
+            // A stopping supervisor may have finished, if none of its children was running.
             if was.supervisor.is_some() == is.supervisor.is_some() {
                 assert_eq!(new.window, old.window, "{}", old.path);
             }
             assert_eq!((is.n, is.delay), (was.n, was.delay), "{}", old.path);
             let waits = |state| matches!(state, SavedState::Pending { until: Some(_) } | SavedState::Done);
-            // Who ends leaves nothing waiting.
+            // A stopping supervisor cancels pending restarts.
             if waits(was.state) && is.state != SavedState::Down {
                 assert_eq!((is.state, is.until), (was.state, was.until.or(is.until)), "{}", old.path);
             }
@@ -533,7 +539,7 @@ impl World {
         }
     }
 
-    /// Saves what has changed, as an embedder does.
+    /// Saves the changed paths, as an embedder does.
     fn keep(&mut self) {
         self.engine.take_changed(&mut self.changed);
         for id in self.changed.drain(..) {
@@ -549,7 +555,7 @@ impl World {
         }
     }
 
-    /// Stops everything at whatever moment it is, and waits until nothing runs.
+    /// Stops the tree in whatever state it is, and checks that everything ends.
     fn stop(&mut self) {
         for path in self.suspended.clone() {
             self.ask(&path, Verb::Resume);
@@ -739,7 +745,7 @@ impl World {
             .keys()
             .filter(|p| **p != path && p.starts_with(&below) && !p.starts_with(&format!("{path}/")))
         {
-            // What was found and not yet taken over has no turn.
+            // A process that was found but not adopted yet has no position in the stop order.
             if !other.rsplit_once('/').is_some_and(|(above, _)| self.open.contains_key(above)) {
                 continue;
             }

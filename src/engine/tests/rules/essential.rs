@@ -1,4 +1,4 @@
-//! Essential: however a child is over for good, its tree ends with its status.
+//! Essential children: every kind of final exit ends the tree with the child's exit status.
 
 use crate::play::check;
 

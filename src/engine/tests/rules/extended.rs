@@ -1,4 +1,4 @@
-//! A child that needs more time says so.
+//! A child can ask for more time to start or stop.
 
 use crate::play::check;
 

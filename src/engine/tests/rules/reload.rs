@@ -1,4 +1,4 @@
-//! Reload: the rules of applying another plan, one by one. Workers with the same `key` are the same.
+//! The rules for applying a new plan. Workers with the same `key` count as unchanged.
 
 use crate::play::check_apply;
 use woodward_engine::Outlook;
@@ -8,7 +8,7 @@ const THREE: &str = "supervisor t
      worker t/b
      worker t/c";
 
-// ---------------------------------------------------------------------- what stays, goes, comes
+// ---------------------------------------------------------------------- unchanged, removed and new children
 
 #[test]
 fn an_equal_plan_changes_nothing() {
@@ -161,7 +161,7 @@ fn what_is_new_below_a_supervisor_that_is_down_waits_for_it() {
     );
 }
 
-// ---------------------------------------------------------------------- dragged along
+// ---------------------------------------------------------------------- restart groups
 
 #[test]
 fn a_restart_drags_along_what_a_crash_would_under_the_new_plan() {
@@ -227,7 +227,7 @@ fn windows_stay_and_act_at_the_next_restart() {
     );
 }
 
-// ---------------------------------------------------------------------- by hand, parked, pending
+// ---------------------------------------------------------------------- stopped, parked and pending children
 
 #[test]
 fn what_was_added_through_the_api_stays_at_the_end() {
@@ -422,7 +422,7 @@ fn a_pool_that_becomes_a_list_loses_its_instances() {
     );
 }
 
-// ---------------------------------------------------------------------- in the middle of something
+// ---------------------------------------------------------------------- during another operation
 
 #[test]
 fn an_apply_waits_while_something_stops() {
@@ -551,7 +551,7 @@ fn what_was_found_running_something_else_restarts() {
     );
 }
 
-// ---------------------------------------------------------------------- before it is done
+// ---------------------------------------------------------------------- preview
 
 #[test]
 fn what_is_foreseen_is_what_is_done() {
@@ -582,7 +582,7 @@ fn what_is_foreseen_is_what_is_done() {
     assert_eq!(foreseen, expected);
 }
 
-// ---------------------------------------------------------------------- siblings that do the same work
+// ---------------------------------------------------------------------- rolling restarts
 
 const WEB: &str = "supervisor t
      worker t/a pool=1 probe
@@ -663,7 +663,7 @@ fn a_pool_whose_strategy_restarts_all_of_it_restarts_at_once() {
     );
 }
 
-// ---------------------------------------------------------------------- started by a person only
+// ---------------------------------------------------------------------- manual children
 
 #[test]
 fn what_a_person_is_to_start_stays_down_until_then() {

@@ -1,4 +1,5 @@
-//! What is not tried again and others wait for; what a person starts as a whole; back-offs that go on.
+//! Failed prerequisites that block their dependents, manual starts of whole supervisors, and backoffs that
+//! survive a supervisor restart.
 
 use crate::play::{check, check_apply};
 
