@@ -1,5 +1,5 @@
-//! How many lines a second of one child are captured into a file, one `write(2)` per line, beside the floor: a thread
-//! that reads the same pipe and writes the same file, with nothing in between.
+//! Measures how many lines per second are captured from one child into a file, with one `write(2)` per line.
+//! The baseline ("floor") is a thread that copies the same pipe to the same file directly.
 //!
 //! ```text
 //! cargo bench --bench log_capture [-- LINES [BYTES [DIRECTORY]]]
@@ -39,7 +39,7 @@ fn main() {
     }
 }
 
-/// In another process: lines to standard output, each by one system call.
+/// Runs in the child process: writes lines to standard output, each with one system call.
 fn write_lines(job: &str) {
     let (lines, bytes) = job.split_once(' ').expect("two numbers");
     let lines: u64 = lines.parse().expect("a number of lines");
@@ -113,7 +113,7 @@ fn print(who: &str, lines: u64, took: Duration, cpu: Duration, file: &Path, drop
     std::fs::remove_file(file).expect("the file");
 }
 
-/// Time of all threads of this process on a processor.
+/// Returns the CPU time used by all threads of this process.
 fn cpu() -> Duration {
     let usage = nix::sys::resource::getrusage(nix::sys::resource::UsageWho::RUSAGE_SELF).expect("usage");
     let (user, system) = (usage.user_time(), usage.system_time());

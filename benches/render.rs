@@ -1,7 +1,9 @@
-//! Rendering a tree of 1000 services as units: from the plan to the text of every file, without writing them. Beside it,
-//! in the same run, what writing the same bytes to files in memory takes.
+//! Measures how long it takes to render a tree of 1000 services as units, from the plan to the text of every
+//! file. For comparison, it also measures writing that text to files in tmpfs.
 //!
-//!     cargo bench --bench render
+//! ```text
+//! cargo bench --bench render
+//! ```
 #![allow(clippy::disallowed_methods, reason = "a bench looks at the clock")]
 
 use std::fmt::Write as _;

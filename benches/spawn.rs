@@ -1,5 +1,8 @@
-//! What a start costs when the keeper holds many descriptors: it must not depend on them. The keeper is a thread here, so
-//! the descriptors of this program are its own. Run with `cargo bench --bench spawn`.
+//! Measures the cost of starting a process while the keeper holds many descriptors. The cost must not depend
+//! on their number.
+//!
+//! The keeper runs as a thread here, so it shares this program's descriptors. Run with
+//! `cargo bench --bench spawn`.
 #![allow(clippy::disallowed_methods, reason = "a bench reads the clock")]
 
 use std::fs::File;
@@ -36,13 +39,13 @@ fn main() {
             }
             let ratio = best / *none.get_or_insert(best);
             println!(
-                "{descriptors:>6} descriptors: {best:>6.0} µs from order to proof of the end, {ratio:.2} x"
+                "{descriptors:>6} descriptors: {best:>6.0} µs from request to confirmed exit, {ratio:.2} x"
             );
         }
     });
 }
 
-/// Starts `true` and waits until nothing of it is left.
+/// Starts `true` and waits until all its processes have exited.
 async fn start(os: &Os, generation: u64) {
     let (sink, mut events) = mpsc::unbounded_channel();
     os.launch(Launch {

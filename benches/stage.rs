@@ -1,5 +1,5 @@
-//! What a start through the stage costs against a plain one: one-shots that do nothing, one after the other, from order
-//! to proof of the end, by the built program. Run with `cargo bench --bench stage`.
+//! Compares the cost of starting a service with and without the sandbox stage. It runs the built program on a
+//! sequence of one-shots that do nothing. Run with `cargo bench --bench stage`.
 #![allow(clippy::disallowed_methods, reason = "a bench starts the program and reads the clock")]
 
 use std::path::Path;
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 const STARTS: u32 = 100;
 const ROUNDS: u32 = 3;
 
-/// What is measured, and the keys that make it so.
+/// The name of each variant, and the tree file keys that enable it.
 const KINDS: [(&str, &str); 5] = [
     ("plain", ""),
     ("no_new_privileges", "no_new_privileges = true"),
@@ -21,7 +21,7 @@ const KINDS: [(&str, &str); 5] = [
 fn main() {
     let mut best = [Duration::MAX; KINDS.len()];
     for _ in 0..ROUNDS {
-        // In turn, so that a busy moment is everybody's.
+        // Interleave the variants, so that a busy moment affects all of them.
         for (kind, best) in KINDS.iter().zip(&mut best) {
             let time = run(STARTS, kind.1).saturating_sub(run(0, kind.1));
             *best = time.min(*best);
@@ -34,7 +34,7 @@ fn main() {
     }
 }
 
-/// From the program's own start to the end of the last one.
+/// Returns the time from starting woodward until the last one-shot has run.
 fn run(starts: u32, keys: &str) -> Duration {
     let dir = tempfile::tempdir().expect("a directory");
     let done = dir.path().join("done");

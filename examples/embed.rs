@@ -1,9 +1,12 @@
-//! woodward inside a program: a service of the system and tasks of this program under one supervisor.
+//! Embeds woodward in a program, with an external service and in-process tasks under one supervisor.
 //!
-//!     cargo run --example embed
+//! ```text
+//! cargo run --example embed
+//! ```
 //!
-//! A camera (here `sleep`) and the task that reads it belong together: when the one dies, both are started again. A third
-//! child counts the seconds; it hangs once, which its watchdog notices. Ctrl-C stops everything in order.
+//! A camera driver (here `sleep`) and the task that reads from it belong together: when one exits, both are
+//! restarted. A third child counts seconds. It hangs on purpose, and its watchdog notices. Ctrl-C stops
+//! everything in order.
 
 use std::error::Error;
 use std::time::Duration;
@@ -39,7 +42,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let tree = Supervisor::new("observatory").child(camera).child(clock.watchdog(2 * SECOND));
     let running = Builder::new(tree).console(true).start().await?;
     println!(
-        "everything runs; the driver ends every three seconds, so that its supervisor gives up in the end"
+        "everything is running; the driver exits every three seconds, so its supervisor will eventually give up"
     );
     println!("ended: {:?}", running.stop_on_signals().await?);
     Ok(())

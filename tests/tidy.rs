@@ -1,5 +1,5 @@
-//! The walls of the house, checked on its text: what the compiler and clippy cannot see. Each test is named for the
-//! invariant of docs/internals/invariants.md that it guards.
+//! Checks rules about the source text that the compiler and clippy cannot check. Each test is named after the
+//! invariant in docs/internals/invariants.md that it guards.
 
 use std::collections::HashSet;
 use std::fs;
@@ -48,7 +48,7 @@ impl Source {
         ROOMS.into_iter().find(|room| first == *room || first == format!("{room}.rs"))
     }
 
-    /// Lines with their numbers, from 1, without comments.
+    /// Returns the lines without their comments, numbered from 1.
     fn code(&self) -> impl Iterator<Item = (usize, &str)> {
         self.text.lines().enumerate().map(|(n, line)| (n + 1, line.split("//").next().unwrap_or_default()))
     }
@@ -76,7 +76,7 @@ fn sources() -> Vec<Source> {
     found
 }
 
-/// Fails with every place in `src` where `wrong` gives a message.
+/// Runs `wrong` on every file in `src`, and fails with all the violations that it returns.
 fn check(wrong: impl Fn(&Source) -> Vec<(usize, String)>) {
     let places: Vec<String> = sources()
         .iter()
@@ -132,7 +132,7 @@ fn the_engine_has_no_clock_and_no_unsafe() {
         ];
         s.code()
             .filter_map(|(n, line)| {
-                Some((n, format!("the engine knows no {}", outside.iter().find(|o| line.contains(**o))?)))
+                Some((n, format!("the engine must not use {}", outside.iter().find(|o| line.contains(**o))?)))
             })
             .collect()
     });
@@ -150,7 +150,7 @@ fn unsafe_lives_in_keeper_os_and_capi_only() {
         _ => s
             .code()
             .filter(|(_, line)| line.contains("unsafe "))
-            .map(|(n, _)| (n, "unsafe outside its rooms".into()))
+            .map(|(n, _)| (n, "unsafe code outside keeper, os and capi".into()))
             .collect(),
     });
 }
@@ -189,7 +189,7 @@ fn a_room_knows_only_the_rooms_before_it() {
     });
 }
 
-/// Whether `line` has `path` as a whole path segment.
+/// Returns whether `line` contains `path`, followed by the end of a path segment.
 fn names(line: &str, path: &str) -> bool {
     line.match_indices(path).any(|(at, _)| {
         let next = line[at + path.len()..].chars().next();
@@ -247,5 +247,5 @@ fn invariants_name_tests_that_exist() {
     let functions: HashSet<&str> =
         all.split("fn ").filter_map(|rest| Some(rest.split_once('(')?.0)).collect();
     let missing: Vec<&str> = named.into_iter().filter(|test| !functions.contains(test)).collect();
-    assert_eq!(missing, [] as [&str; 0], "tests that the page names and nobody wrote");
+    assert_eq!(missing, [] as [&str; 0], "the page names tests that do not exist");
 }

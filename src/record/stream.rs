@@ -171,7 +171,8 @@ pub(super) struct Intake {
     marks: VecDeque<(u64, Turn)>,
     /// Whether the logger holds an unfinished line, or has losses to report.
     pub(super) pending: bool,
-    /// The position at which the output of the current generation begins, or `i64::MIN` if there is no older output.
+    /// The position at which the output of the current generation begins, or `i64::MIN` if there is no older
+    /// output.
     began: i64,
     /// The generation that exited last, and the positions between which its output is.
     finished: (u64, i64, i64),

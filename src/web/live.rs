@@ -1,14 +1,14 @@
-//! What is so now, told to every page as it changes.
+//! Streams the live status to every open page, as server-sent events.
 //!
 //! ```text
-//!                  found                          any of them ends, a socket comes or goes
-//! looking for ───────────────► following their facts ─────────────────────────────────────► looking for
-//! daemons                      │          ▲
-//!    └─ none: `away`           └─ a fact ─┘ `fact`; a moment later what has changed: `rows`
+//!                   found                      a daemon exits, or a socket appears or disappears
+//! discovering ───────────────► following their events ─────────────────────────────────────► discovering
+//! daemons                      │            ▲
+//!    └─ none: `away`           └─ an event ─┘ sends `fact`, and a moment later the changed `rows`
 //! ```
 //!
-//! One task asks the daemons, however many pages are open, and only while one is. A page gets everything when it opens
-//! (`state`), then what changes. It is a stream of server-sent events: browsers open it again by themselves.
+//! One task queries the daemons for all pages, and only while a page is open. A page gets the full status
+//! when it opens (`state`), and then only changes. Browsers reconnect to the stream automatically.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -39,24 +39,24 @@ use crate::os::clock;
 use crate::record::condition::{Report, Status};
 use crate::record::view::{Health, Row};
 
-/// Facts come in crowds: what they have changed is looked at together.
+/// Events come in bursts, so the status is refreshed only after collecting them for this long.
 const GATHER_TIME: Duration = Duration::from_millis(80);
-/// What changes without a fact (a status text, a new daemon) is seen after this time.
+/// Changes that cause no event, such as a status text or a new daemon, are noticed within this time.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
-/// While no daemon is there.
+/// The delay between searches for a daemon while none is running.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// Between two samples of the one child that a page shows.
+/// The interval between resource samples for the child that a page shows.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
-/// Lines of output that a page begins with.
+/// The number of output lines that a page gets when it opens.
 const FIRST_LINES: usize = 200;
 
-/// The daemons of this host, and everybody who looks at them.
+/// Tracks the daemons of this host and broadcasts their status to the open pages.
 #[derive(Debug)]
 pub struct Live {
     socket: Option<PathBuf>,
     host: Host,
     frames: broadcast::Sender<Bytes>,
-    /// A page has opened, or missed something.
+    /// Requests a full status update, because a page has opened or has missed messages.
     look: Notify,
     found: Mutex<Result<Answers, Problem>>,
     past: Past,
@@ -64,7 +64,7 @@ pub struct Live {
 }
 
 impl Live {
-    /// `socket`: that daemon only.
+    /// Creates the tracker. If `socket` is given, only that daemon is followed.
     pub fn new(socket: Option<PathBuf>, host: Host) -> Arc<Live> {
         Live::with_history(socket, host, None)
     }
@@ -104,15 +104,15 @@ impl Live {
         }
     }
 
-    /// The daemons that were there a moment ago; asked anew if there were none.
+    /// Returns the daemons that were found most recently, or searches again if there were none.
     pub async fn endpoints(&self) -> Result<Vec<Endpoint>, Problem> {
         self.answers().await.map(|answers| answers.endpoints)
     }
 
-    /// The same, with why others did not answer.
+    /// Like [`Live::endpoints`], but also says why other daemons did not answer.
     pub async fn answers(&self) -> Result<Answers, Problem> {
         let known = self.found.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        // A further socket may be that of a daemon which was just being replaced.
+        // An additional socket may belong to a daemon that was being replaced during the last search.
         let is_all = |known: &Answers| {
             self.socket.is_some()
                 || known.silent.is_some()
@@ -141,7 +141,8 @@ impl Live {
                         if answers.endpoints.len() == 1 {
                             self.tell_away(&problem).await;
                         }
-                        // One that answers, and cannot be understood, would be asked without end.
+                        // Pause, so that a daemon whose responses cannot be parsed is not queried in a busy
+                        // loop.
                         sleep(GATHER_TIME).await;
                     }
                 },
@@ -153,19 +154,20 @@ impl Live {
         }
     }
 
-    /// Keeps what everybody uses, for pages that open later.
+    /// Samples the resource usage of all services, for pages that open later.
     pub async fn remember(self: Arc<Live>) {
         loop {
             let endpoints = self.endpoints().await.unwrap_or_default();
             let told = client::ask_all::<Vec<ChildUsage>>(&endpoints, "/v1/usage").await;
-            // One that is away, or of an earlier release, has nothing to tell.
+            // Daemons that are unreachable, or from an earlier release, are skipped.
             let all: Vec<ChildUsage> = told.into_iter().flatten().flatten().collect();
             self.past.add(&all, clock::wall());
             sleep(past::SAMPLE_INTERVAL).await;
         }
     }
 
-    /// Tells what happens until the daemons are others; gives those that are left if some have begun to hang.
+    /// Broadcasts changes until the set of daemons changes. If some stop responding, returns the remaining
+    /// ones.
     async fn follow(&self, answers: &Answers) -> Result<Option<Answers>, Problem> {
         let Answers { endpoints, silent } = answers;
         self.absent.see_trees(&trees(endpoints));
@@ -178,10 +180,11 @@ impl Live {
                 let outcome =
                     client::follow(Method::GET, &socket, "/v1/events?n=0&follow=true", &sender).await;
                 if outcome.as_ref().is_err_and(is_refusal) {
-                    // The small build tells no facts: what changes there is seen all the same.
+                    // The small build does not stream events. The periodic refresh still picks up its
+                    // changes.
                     return;
                 }
-                // The end of one is the end of all; who listens no more needs no telling.
+                // When one stream ends, all are restarted. A send error means that this has already happened.
                 let _ = sender.send(Err(outcome.err().unwrap_or_else(|| ended(&socket)))).await;
             });
         }
@@ -214,7 +217,7 @@ impl Live {
                     tokio::pin!(crowd);
                     loop {
                         match next {
-                            // Some were missed: every page looks at everything anew.
+                            // Events were dropped, so send the full status to every page again.
                             Some(Ok(fact)) if serde_json::from_str::<Dropped>(&fact).is_ok() => known = None,
                             Some(Ok(fact)) => {
                                 self.absent.see_event(&fact);
@@ -233,9 +236,9 @@ impl Live {
         }
     }
 
-    /// Resolves when other daemons are there than these.
+    /// Resolves when the running daemons differ from `answers`.
     async fn others(&self, answers: &Answers) {
-        // One that was just being replaced is back soon.
+        // Start with a short delay, because a daemon that is being replaced returns quickly.
         let mut delay = RETRY_DELAY;
         loop {
             sleep(delay).await;
@@ -246,8 +249,8 @@ impl Live {
         }
     }
 
-    /// A socket that is not among these may be that of a daemon which was being replaced, or stood still, when they were
-    /// looked for: it is asked again.
+    /// Returns whether the running daemons differ from these. An unknown socket is probed again, because its
+    /// daemon may have been restarting or frozen during the last search.
     async fn are_others(&self, Answers { endpoints, silent }: &Answers) -> bool {
         if self.socket.is_some() {
             return false;
@@ -258,7 +261,7 @@ impl Live {
             return true;
         }
         if sockets.len() == known {
-            // Who was silent is no more.
+            // If a daemon was unresponsive, its socket has disappeared.
             return silent.is_some();
         }
         let is_other =
@@ -266,7 +269,8 @@ impl Live {
         client::look(None, &self.host).await.map_or(true, is_other)
     }
 
-    /// Tells what is new of these rows; everything, if nothing was `known` or others are there now.
+    /// Broadcasts the rows that differ from `known`. Broadcasts all of them if `known` is `None` or has
+    /// different paths.
     fn tell(
         &self,
         endpoints: &[Endpoint],
@@ -301,11 +305,12 @@ impl Live {
     }
 
     fn frame(&self, event: &str, json: &str) {
-        // Nobody may be looking.
+        // A send error only means that no page is open.
         let _ = self.frames.send(frame(event, json));
     }
 
-    /// The stream of one page; `path`: the child it shows in full. It ends when its reader is not let in any more.
+    /// Returns the event stream for one page. `path` is the child that the page shows in detail. The stream
+    /// ends when the user loses access.
     pub fn page(
         self: &Arc<Live>,
         path: Option<String>,
@@ -314,7 +319,7 @@ impl Live {
         let (sender, body) = Channel::<Bytes, Infallible>::new(16);
         let (live, frames) = (self.clone(), self.frames.subscribe());
         tokio::spawn(async move {
-            // A page that was closed ends its stream.
+            // An error means that the page was closed.
             let _ = live.serve(sender, frames, path, &is_let_in).await;
         });
         let head = [(header::CONTENT_TYPE, "text/event-stream"), (header::CACHE_CONTROL, "no-store")];
@@ -354,7 +359,7 @@ impl Live {
                     Err(broadcast::error::RecvError::Closed) => return Ok(()),
                 },
                 Some(frame) = own.recv() => frame,
-                // Whoever is gone is noticed when something is sent.
+                // Send a comment, because a disconnected client is only noticed when sending.
                 () = sleep(REFRESH_INTERVAL) => Bytes::from_static(b":\n\n"),
             };
             if !is_let_in() {
@@ -379,10 +384,10 @@ fn trees(endpoints: &[Endpoint]) -> Vec<String> {
 
 fn ended(socket: &Path) -> Problem {
     Problem::new(69, format!("cannot reach the daemon at {}: it has exited", socket.display()))
-        .hint("woodward run, or systemctl start woodward")
+        .hint("start it with `woodward run` or `systemctl start woodward`")
 }
 
-/// What a page is told of a row: how often its health was asked changes all the time, and means nothing.
+/// Returns the row without its health check counts. They change constantly, and must not trigger an update.
 fn noted(row: &Row) -> Row {
     let health = row.health.as_ref().map(|health| Health { good: 0, asked: 0, ..health.now() }.into());
     Row { health, ..row.clone() }
@@ -392,7 +397,7 @@ fn frame(event: &str, json: &str) -> Bytes {
     Bytes::from(format!("event: {event}\ndata: {json}\n\n"))
 }
 
-/// The lines of a child and all below it, as they come.
+/// Streams the output of a child and its descendants to a page.
 async fn lines(socket: Option<PathBuf>, path: String, page: mpsc::Sender<Bytes>) {
     let Some(socket) = socket else { return };
     let (sender, mut lines) = mpsc::channel(256);
@@ -411,11 +416,11 @@ async fn lines(socket: Option<PathBuf>, path: String, page: mpsc::Sender<Bytes>)
             some.clear();
         }
     };
-    // It ends with the daemon; the page hears of that from its other half.
+    // This ends when the daemon exits. The page learns of that from the status stream.
     let _ = tokio::join!(read, tell);
 }
 
-/// What a child uses, again and again while somebody looks.
+/// Sends the resource usage of a child to a page periodically, until the page is closed.
 async fn samples(socket: Option<PathBuf>, path: String, page: mpsc::Sender<Bytes>) {
     let Some(socket) = socket else { return };
     let uri = format!("/v1/usage?path={}", encode(&path));
@@ -449,7 +454,7 @@ mod tests {
         Host { uid: 0, runtime: vec![dir.to_owned()], named: true, others: Vec::new(), state: None }
     }
 
-    /// Answers what the small build answers.
+    /// Starts a fake daemon that responds as the small build does.
     fn small_daemon(dir: &Path, tree: &str) {
         let listener = UnixListener::bind(dir.join(format!("{tree}.sock"))).unwrap();
         let daemon = json!({ "woodward": "0.1.0", "pid": 7, "host": "h", "started": "", "trees": [tree], "dropped": 0 });
@@ -466,7 +471,7 @@ mod tests {
                     _ => (422, serde_json::to_string(&Problem::new(64, "cannot answer")).unwrap()),
                 };
                 let head = format!("HTTP/1.1 {status} x\r\ncontent-length: {}\r\n\r\n", body.len());
-                // Who asked may have gone away.
+                // The client may have disconnected.
                 let _ = stream.write_all((head + &body).as_bytes()).await;
             }
         });
@@ -537,7 +542,7 @@ mod tests {
         assert_eq!(ask("up", "", &answers).await, Ok(200));
         let hangs = dir.path().join("two.sock");
         let _listener = UnixListener::bind(&hangs).unwrap();
-        // It hangs since it was found; later it is known to.
+        // In `before`, the daemon hung after it was found. In `answers`, it is already known to hang.
         let mut before = answers.clone();
         before.endpoints.insert(0, Endpoint { socket: hangs, ..answers.endpoints[0].clone() });
         answers.silent = Some(Problem::new(75, "cannot hear from the daemon"));
@@ -576,7 +581,7 @@ mod tests {
         let hangs = dir.path().join("two.sock");
         let _listener = UnixListener::bind(&hangs).unwrap();
         found.endpoints.insert(0, Endpoint { socket: hangs, ..found.endpoints[0].clone() });
-        // Prometheus gives up then.
+        // This is the default scrape timeout of Prometheus.
         let read = tokio::time::timeout(Duration::from_secs(10), metrics::read_all(found)).await;
         let told = read.expect("the others were not kept back");
         let silent = told.silent.as_ref().expect("what is missing is said");

@@ -1,6 +1,7 @@
-//! What several daemons say in one answer; facts and lines of output in the order of time.
+//! Merges the responses of several daemons into one. Events and output lines are sorted by time.
 //!
-//! Who follows is first connected and then told what there is: nothing falls between, and numbers tell what came twice.
+//! To follow a stream, the console first subscribes and then fetches the past items, so that nothing is
+//! missed. Duplicates are recognized by their sequence numbers.
 
 use std::collections::HashMap;
 
@@ -19,18 +20,18 @@ use crate::record::availability::Availability;
 use crate::record::fact::FactLine;
 use crate::record::steady::steady;
 
-/// Lines that are told when nobody says how many.
+/// The default number of output lines.
 const LINES: usize = 10;
 
-/// What is asked of several: its answer is an array.
+/// A query that is sent to several daemons.
 pub struct Question<'q> {
-    /// Below `/v1`.
+    /// The endpoint, relative to `/v1`.
     pub address: &'q str,
-    /// Without `follow`.
+    /// The query parameters, without `follow`.
     pub params: &'q [(String, String)],
 }
 
-/// What there is: when, and as the daemon said it.
+/// The items of one response, each with its timestamp.
 type Told = Vec<(u64, Value)>;
 
 impl Question<'_> {
@@ -42,7 +43,7 @@ impl Question<'_> {
 
     async fn ask(&self, endpoint: &Endpoint, follow: bool) -> Result<Told, Problem> {
         let told: Vec<Value> = client::ask(Method::GET, &endpoint.socket, &self.uri("")).await?;
-        // Only facts and lines have a time: all else stays as it comes.
+        // Only events and lines have a timestamp. Other items keep their order.
         let at = |value: &Value| value["at"].as_u64().unwrap_or_default();
         let facts = match self.address {
             "events" => serde_json::from_value::<Vec<FactLine>>(Value::Array(told.clone())).ok(),
@@ -51,7 +52,8 @@ impl Question<'_> {
         let Some(facts) = facts else {
             return Ok(told.into_iter().map(|value| (at(&value), value)).collect());
         };
-        // The clock may have been set: a daemon puts that right for those who follow, all others do it themselves.
+        // Correct for changes of the clock. A daemon does that for clients that follow, so do the same here.
+        // Other clients get the original timestamps and correct them themselves.
         let right = |(fact, value): (FactLine, Value)| match follow && fact.at != at(&value) {
             true => (fact.at, serde_json::to_value(&fact).unwrap_or(value)),
             false => (fact.at, value),
@@ -59,7 +61,7 @@ impl Question<'_> {
         Ok(steady(facts).into_iter().zip(told).map(right).collect())
     }
 
-    /// All of them, and no more than are asked for.
+    /// Sorts the items of all daemons by time, and keeps the requested number of the latest.
     fn merge(&self, told: impl Iterator<Item = Told>) -> Vec<Value> {
         let mut all: Told = told.flatten().collect();
         all.sort_by_key(|(at, _)| *at);
@@ -69,7 +71,7 @@ impl Question<'_> {
         all.into_iter().skip(from).map(|(_, value)| value).collect()
     }
 
-    /// What those who are there say.
+    /// Returns the merged items of the given daemons.
     pub async fn past(&self, there: &[Endpoint]) -> Result<Vec<Value>, Problem> {
         let mut told = Vec::new();
         for endpoint in there {
@@ -78,7 +80,7 @@ impl Question<'_> {
         Ok(self.merge(any(told)?.into_iter()))
     }
 
-    /// Figures of all, over the time around all of theirs.
+    /// Returns the availability figures of all daemons, for a period that spans all of theirs.
     pub async fn availability(&self, there: &[Endpoint]) -> Result<Availability, Problem> {
         let mut told = Vec::new();
         for endpoint in there {
@@ -93,7 +95,8 @@ impl Question<'_> {
         Ok(any(told)?.into_iter().reduce(around).unwrap_or_default())
     }
 
-    /// What [`Self::past`] gives and what comes, one a line, until one of them ends, or who reads is gone or not let in any more.
+    /// Streams the result of [`Self::fetch_all`] and then new items, one per line. The stream ends when a
+    /// daemon's stream does, or when the client disconnects or loses access.
     pub async fn follow(
         &self,
         there: &[Endpoint],
@@ -118,11 +121,12 @@ impl Question<'_> {
             self.merge(first.into_iter()).iter().map(|value| format!("{value}\n")).collect();
         let (reader, response) = lines();
         tokio::spawn(async move {
-            // They end with it.
+            // Dropping the set when this task ends aborts the followers.
             let _followers = followers;
             while is_let_in() && reader.send(Bytes::from(std::mem::take(&mut text))).await.is_ok() {
                 let line = tokio::select! { line = coming.recv() => line, () = reader.closed() => return };
-                // Who asks again then hears of the next daemon, too.
+                // End the stream when a daemon exits, so that the client reconnects and gets the next daemon
+                // too.
                 let Some(Some(line)) = line else { return };
                 text = line + "\n";
             }
@@ -131,7 +135,7 @@ impl Question<'_> {
     }
 }
 
-/// What was told, if anybody told something.
+/// Returns the successful results, or the first error if there are none.
 fn any<T>(told: Vec<Result<T, Problem>>) -> Result<Vec<T>, Problem> {
     let (mut all, mut refused) = (Vec::new(), None);
     for told in told {
@@ -143,7 +147,7 @@ fn any<T>(told: Vec<Result<T, Problem>>) -> Result<Vec<T>, Problem> {
     refused.filter(|_| all.is_empty()).map_or(Ok(all), Err)
 }
 
-/// The lines that come from one daemon and have not been `seen`; `None`: it has ended.
+/// Forwards the lines from one daemon that have not been sent already, and then `None` when its stream ends.
 async fn hand_on(answer: Response<Incoming>, seen: Seen, news: mpsc::Sender<Option<String>>) {
     let (sender, mut lines) = mpsc::channel(64);
     let read = async move { client::lines(answer, &sender).await };
@@ -153,17 +157,17 @@ async fn hand_on(answer: Response<Incoming>, seen: Seen, news: mpsc::Sender<Opti
                 return;
             }
         }
-        // Nobody may listen any more.
+        // The client may have disconnected.
         let _ = news.send(None).await;
     };
     tokio::join!(read, pass);
 }
 
-/// What who follows was told first.
+/// The last event and lines that a follower got in the initial response.
 #[derive(Default)]
 struct Seen {
     fact: Option<u64>,
-    /// The last of each child and stream.
+    /// The last line of each child and stream.
     lines: HashMap<(String, Option<String>), Line>,
 }
 
@@ -180,7 +184,8 @@ impl Seen {
         seen
     }
 
-    /// What is neither fact nor line says how many were dropped.
+    /// Returns whether an item is new. Anything but an event or a line is a notice about dropped items, and
+    /// always new.
     fn lacks(&self, text: &str) -> bool {
         if let Ok(fact) = serde_json::from_str::<FactLine>(text) {
             return self.fact.is_none_or(|last| fact.seq > last);

@@ -1,14 +1,15 @@
-//! The page, as it is in the program: no file is read, nothing is loaded from elsewhere.
+//! The static files of the web page. They are built into the program, and nothing is loaded from disk or from
+//! other hosts.
 
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
-/// A file of the page: its name, its type, its text.
+/// A static file: its name, content type and contents.
 type Asset = (&'static str, &'static str, &'static str);
 
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
-/// All files, by the last part of their address.
+/// All static files, by the last component of their URL.
 const ASSETS: &[Asset] = &[
     ("", "text/html; charset=utf-8", include_str!("page/index.html")),
     ("style.css", "text/css; charset=utf-8", include_str!("page/style.css")),
@@ -26,7 +27,7 @@ const ASSETS: &[Asset] = &[
     ("cluster.js", SCRIPT, include_str!("page/cluster.js")),
 ];
 
-/// A file of the page; a browser that has it already is told so.
+/// Returns the response for a static file, or 304 if the browser's copy is current.
 pub fn asset(name: &str, headers: &HeaderMap) -> Option<Response> {
     let (_, kind, text) = ASSETS.iter().find(|(own, ..)| *own == name)?;
     let tag = format!("\"{:08x}\"", sum(text));
@@ -37,7 +38,7 @@ pub fn asset(name: &str, headers: &HeaderMap) -> Option<Response> {
     Some((head, *text).into_response())
 }
 
-/// Tells one version of a file from another (FNV-1a).
+/// Returns the FNV-1a hash of a file, for use as its ETag.
 fn sum(text: &str) -> u32 {
     text.bytes().fold(0x811c_9dc5, |sum, byte| (sum ^ u32::from(byte)).wrapping_mul(0x0100_0193))
 }

@@ -1,6 +1,8 @@
-//! The last hour of what each child has used, so that a page that opens after something went wrong shows the time before.
+//! Keeps the last hour of each child's resource usage, so that a page opened after an incident shows what led
+//! up to it.
 //!
-//! Counters as the daemon told them, one sample a round; about seven megabytes for a thousand services.
+//! The counters are stored as the daemon reported them. That takes about seven megabytes for a thousand
+//! services.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::{Mutex, PoisonError};
@@ -11,31 +13,31 @@ use serde::Serialize;
 use crate::control::usage::ChildUsage;
 use crate::os::usage::Waited;
 
-/// Between two samples.
+/// The interval between two samples.
 pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(30);
-/// Samples of a child: an hour of them.
+/// The number of samples kept per child, which covers an hour.
 const MAX_SAMPLES: usize = 120;
 
-/// So long a tree that tells nothing is remembered: milliseconds.
+/// How long the samples of a tree that no longer reports are kept, in milliseconds.
 const MAX_AGE: u64 = 3_600_000;
 
-/// What a child had used at a moment. The page knows samples of this form.
+/// The resource usage of a child at one moment, in the form that the page expects.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Sample {
-    /// Milliseconds since 1970, UTC.
+    /// The time, in milliseconds since 1970 (UTC).
     pub at: u64,
-    /// Counters begin anew with each generation.
+    /// The generation. Counters start from zero in each one.
     pub generation: u64,
-    /// Processor time so far, microseconds.
+    /// The CPU time used so far, in microseconds.
     pub cpu_us: Option<u64>,
-    /// Memory, bytes.
+    /// The memory in use, in bytes.
     pub memory: Option<u64>,
-    /// Time that it has waited so far.
+    /// The time spent stalled so far (PSI).
     pub pressure: Option<Waited>,
 }
 
 impl Sample {
-    /// `None`: it does not run.
+    /// Returns the sample for a child, or `None` if it is not running.
     pub fn of(child: &ChildUsage, at: u64) -> Option<Sample> {
         let used = child.used.as_ref()?;
         let ChildUsage { generation, .. } = *child;
@@ -47,13 +49,13 @@ fn tree_of(path: &str) -> &str {
     path.split('/').next().unwrap_or(path)
 }
 
-/// Samples by path.
+/// The recent samples of each child, by path.
 #[derive(Debug, Default)]
 pub struct Past(Mutex<HashMap<String, VecDeque<Sample>>>);
 
 impl Past {
-    /// Keeps what all children use now; those that are in no tree any more are forgotten. Of a tree that tells nothing the
-    /// daemon is away: its hour before that is what people will look for.
+    /// Adds a sample for each child, and forgets the children that were removed. A tree that reports nothing
+    /// is kept, because its daemon is down and operators will want to see the hour before that.
     pub fn add(&self, children: &[ChildUsage], at: u64) {
         let told: HashSet<&str> = children.iter().map(|child| tree_of(&child.path)).collect();
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -73,7 +75,7 @@ impl Past {
         }
     }
 
-    /// The samples of a child, oldest first.
+    /// Returns the samples of a child, oldest first.
     pub fn of(&self, path: &str) -> Vec<Sample> {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.get(path).map(|samples| samples.iter().copied().collect()).unwrap_or_default()

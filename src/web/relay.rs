@@ -1,7 +1,8 @@
-//! What of the daemons' `/v1` is passed on, to whom, and to which of them.
+//! Forwards `/v1` requests to the daemons: which endpoints are allowed, for which role, and to which daemon
+//! they go.
 //!
-//! Only what stands in [`ROUTES`], with only these parameters: an address that a later daemon may have is nobody's here
-//! until it is written down. A change is asked for in the name of the person who wants it (`by=`).
+//! Only the endpoints and parameters in [`ROUTES`] are forwarded, so a new endpoint of a later daemon is
+//! unreachable until it is added there. Commands are sent in the name of the logged-in user (`by=`).
 
 use axum::Json;
 use axum::body::Body;
@@ -16,15 +17,15 @@ use crate::control::client::{self, Answers, Endpoint, MISSING, encode};
 use crate::control::message::{Problem, Up};
 use crate::record::format::is_within;
 
-/// One address that is passed on.
+/// An endpoint that the console forwards.
 #[derive(Debug)]
 pub struct Route {
     method: Method,
-    /// Below `/v1`; with a slash at its end: and a path of a tree behind it.
+    /// The path relative to `/v1`. A trailing slash means that the path of a child follows.
     address: &'static str,
-    /// What its query may have, besides `tree`.
+    /// The allowed query parameters, besides `tree`.
     params: &'static [&'static str],
-    /// What it takes.
+    /// The role that is required.
     pub role: Role,
 }
 
@@ -36,7 +37,7 @@ const fn post(address: &'static str, params: &'static [&'static str], role: Role
     Route { method: Method::POST, address, params, role }
 }
 
-/// Without `save`: that is written into the files of a tree.
+/// The parameters of `set`. `save` is not allowed, because it writes to the tree's files.
 const SET: &[&str] = &[
     "path",
     "text",
@@ -48,7 +49,7 @@ const SET: &[&str] = &[
     "set.io_weight",
 ];
 
-/// All of them.
+/// All endpoints that the console forwards.
 const ROUTES: &[Route] = &[
     get("status", &[]),
     get("status/", &[]),
@@ -75,14 +76,14 @@ const ROUTES: &[Route] = &[
     post("cluster/forgive", &["group", "node"], Role::Operator),
     post("cluster/start", &["group"], Role::Operator),
     post("cluster/maintenance", &["on", "text"], Role::Admin),
-    // Without `file`: what is applied is what the daemon was started with, as it stands there now.
+    // `file` is not allowed, so only the files that the daemon was started with can be applied.
     post("apply", &["text"], Role::Admin),
 ];
 
-/// What is about all daemons if nobody says about whom.
+/// The endpoints that merge the responses of all daemons if no path or tree is given.
 const OF_ALL: &[&str] = &["status", "up", "events", "logs", "usage", "availability"];
 
-/// The route of an address below `/v1`.
+/// Returns the route for a method and a path relative to `/v1`, if it is allowed.
 pub fn route(method: &Method, address: &str) -> Option<&'static Route> {
     ROUTES.iter().find(|route| {
         let fits = match route.address.ends_with('/') {
@@ -93,7 +94,8 @@ pub fn route(method: &Method, address: &str) -> Option<&'static Route> {
     })
 }
 
-/// Asks the daemon that is meant and hands its answer on as it comes; what has no end, ends when who asked is not let in any more.
+/// Sends a request to the right daemon and streams its response. An endless stream ends when the user loses
+/// access.
 pub async fn relay(
     route: &Route,
     address: &str,
@@ -113,13 +115,13 @@ pub async fn relay(
         let trees: Vec<&str> =
             endpoints.iter().flat_map(|one| &one.daemon.trees).map(String::as_str).collect();
         let error = format!("cannot tell which tree is meant: {}", trees.join(", "));
-        return Err(Problem::new(64, error).hint(format!("apply?tree={}", trees.first().unwrap_or(&""))));
+        return Err(Problem::new(64, error).hint(format!("name the tree, as in apply?tree={}", trees.first().unwrap_or(&""))));
     }
     if below.or(path).is_none()
         && let Some((_, tree)) = tree.first()
         && !endpoints.iter().any(|endpoint| has(endpoint, tree))
     {
-        // Whoever else answers has other files to apply.
+        // Do not fall back to another daemon, which would apply different files.
         let unknown =
             || Problem::new(MISSING, format!("cannot find the tree {tree}: no daemon on this host runs it"));
         return Err(silent
@@ -131,7 +133,8 @@ pub async fn relay(
     }
     let pairs: Vec<String> = params.iter().map(|(name, value)| format!("{name}={}", encode(value))).collect();
     let uri = format!("/v1/{}?{}", encode(address), pairs.join("&"));
-    // Before anything is asked for: what reaches one that hangs is done when it goes on, though nobody waits for it any more.
+    // Check first which daemons respond. A hung daemon would execute the request when it resumes, long after
+    // the client gave up.
     let (there, away) = client::hear(&meant(endpoints, about.as_deref())).await;
     let away = away.or_else(|| silent.clone());
     let of_one = there.len() == 1 && away.is_none();
@@ -144,7 +147,7 @@ pub async fn relay(
     if about.is_none() && !of_one && OF_ALL.contains(&address) {
         return of_all(Question { address, params: &params }, &there, away).await;
     }
-    // It may well be what one has that does not answer.
+    // If no daemon has the resource, an unresponsive one may have it.
     let mut last = away
         .unwrap_or_else(|| Problem::new(64, "cannot handle the request: no daemon provides this resource"));
     for endpoint in &there {
@@ -157,7 +160,7 @@ pub async fn relay(
                     None => body.into_response(),
                 });
             }
-            // One that is in no cluster, or does not have that path: another one may.
+            // This daemon is not in a cluster or does not have the path, but another may.
             Err(problem) if problem.code == MISSING && last.code == MISSING => last = problem,
             Err(problem) if problem.code == MISSING => {}
             Err(problem) => return Err(problem),
@@ -166,7 +169,8 @@ pub async fn relay(
     Err(last)
 }
 
-/// What is so everywhere, as far as anybody says it. Nobody knows whether all is up while one is `away`.
+/// Merges the responses of all daemons that answer. While one is unreachable (`away`), it is unknown whether
+/// everything is up.
 async fn of_all(
     question: Question<'_>,
     there: &[Endpoint],
@@ -196,7 +200,8 @@ async fn of_all(
     }
 }
 
-/// The daemons that may have `about`, a path or the name of a tree; nothing: all.
+/// Returns the daemons that run `about`, which is a path or the name of a tree. Returns all daemons if none
+/// matches.
 fn meant<'e>(endpoints: &'e [Endpoint], about: Option<&str>) -> Vec<&'e Endpoint> {
     let is_meant = |endpoint: &&Endpoint| about.is_some_and(|about| has(endpoint, about));
     let found: Vec<&Endpoint> = endpoints.iter().filter(is_meant).collect();
@@ -207,7 +212,7 @@ fn has(endpoint: &Endpoint, about: &str) -> bool {
     endpoint.daemon.trees.iter().any(|tree| is_within(about, tree) || is_within(tree, about))
 }
 
-/// What an apply would do now, of every daemon: what differs in the files it was started with. Nothing is changed.
+/// Previews an apply on every daemon, without changing anything.
 pub async fn changes(endpoints: &[Endpoint]) -> Value {
     let mut all = Vec::new();
     let (there, away) = client::hear(&endpoints.iter().collect::<Vec<_>>()).await;
@@ -226,7 +231,7 @@ pub async fn changes(endpoints: &[Endpoint]) -> Value {
 
 async fn dry_run(endpoint: &Endpoint) -> Result<Vec<Value>, Problem> {
     let (sender, mut lines) = tokio::sync::mpsc::channel(64);
-    // The sender goes with it: then the lines end.
+    // The future owns the sender, so the channel closes when it finishes.
     let read = async move {
         client::follow(Method::POST, &endpoint.socket, "/v1/apply?dry_run=true", &sender).await
     };
@@ -241,7 +246,7 @@ async fn dry_run(endpoint: &Endpoint) -> Result<Vec<Value>, Problem> {
     read.and(steps)
 }
 
-/// A problem of a daemon as an answer: its own status, but never that of a login.
+/// Converts a daemon's error into an HTTP response. The status is never 401, which would prompt for a login.
 pub fn answer(problem: Problem) -> Refusal {
     let status = match problem.code {
         64 => StatusCode::BAD_REQUEST,
@@ -252,7 +257,8 @@ pub fn answer(problem: Problem) -> Refusal {
     refused(status, without_lines(problem))
 }
 
-/// A fault of a tree file with its place, and without the line itself: that may have a secret in it.
+/// Removes the quoted source lines from a tree file error, because they may contain secrets. The location is
+/// kept.
 fn without_lines(problem: Problem) -> Problem {
     let is_line = |line: &&str| {
         let rest = line.trim_start().trim_start_matches(|c: char| c.is_ascii_digit());

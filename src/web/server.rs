@@ -1,14 +1,14 @@
-//! The console's server: what it answers, and the rules that go with every answer.
+//! The console's HTTP server: its routes, and the security headers of every response.
 //!
-//! | request | answer | for |
+//! | request | response | allowed for |
 //! |---|---|---|
-//! | `GET /`, `/page/NAME` | the page | everybody |
-//! | `POST /login`, `/logout` | a cookie, or none | everybody |
-//! | `GET /session` | who it is, their role, the token that changes need | everybody who is logged in |
-//! | `GET /live?path=` | what is so, and what changes ([`super::live`]) | viewers |
+//! | `GET /`, `/page/NAME` | the page | everyone |
+//! | `POST /login`, `/logout` | sets or removes the session cookie | everyone |
+//! | `GET /session` | the user, the role and the CSRF token | logged-in users |
+//! | `GET /live?path=` | the live status ([`super::live`]) | viewers |
 //! | `GET /metrics` | OpenMetrics | viewers |
-//! | `GET /changes` | what an apply would do | operators: a broken tree file is shown with its faults |
-//! | `/v1/…` | what the daemon says ([`super::relay`]) | by route |
+//! | `GET /changes` | a preview of an apply | operators, because it shows errors in tree files |
+//! | `/v1/…` | the daemon's response | depends on the route |
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -29,11 +29,11 @@ use super::{metrics, page, relay};
 use crate::control::client::MISSING;
 use crate::control::message::Problem;
 
-/// Nothing comes from other hosts, no script or style stands in the page itself, and nobody may put it into a frame.
+/// The content security policy: nothing from other hosts, no inline scripts or styles, and no framing.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// What every answer has.
+/// The state that all request handlers share.
 #[derive(Clone)]
 struct Console {
     access: Arc<Access>,
@@ -42,7 +42,7 @@ struct Console {
 
 type Answer = Result<Response, Refusal>;
 
-/// Answers until the program ends.
+/// Serves the console until the program exits.
 pub async fn serve(connections: Connections, access: Access, live: Arc<Live>) -> std::io::Result<()> {
     tokio::spawn(live.clone().watch());
     tokio::spawn(live.clone().remember());
@@ -67,7 +67,7 @@ pub async fn serve(connections: Connections, access: Access, live: Arc<Live>) ->
     axum::serve(connections, app.into_make_service_with_connect_info::<Peer>()).await
 }
 
-/// Requests that another page may have made end here; all answers get their rules.
+/// Middleware that rejects cross-site requests and adds the security headers to every response.
 async fn ours(State(console): State<Console>, request: Request, next: Next) -> Response {
     let mut response = match console.access.is_ours(request.method(), request.headers()) {
         Ok(()) => next.run(request).await,
@@ -93,7 +93,7 @@ async fn log_in_first(
     next: Next,
 ) -> Response {
     let Some(visitor) = console.access.visitor(request.headers(), from.ip()).await else {
-        // The page asks for a password only where one helps: 401.
+        // The page shows the login form on 401, so use that only if there are accounts.
         let (status, hint) = match console.access.has_accounts() {
             true => (StatusCode::UNAUTHORIZED, "log in; a scraper must use HTTP basic authentication"),
             false => (StatusCode::FORBIDDEN, "open the link that woodward web printed when it started"),
@@ -107,7 +107,7 @@ async fn log_in_first(
 
 async fn nothing(request: Request) -> Refusal {
     let error = format!("cannot serve {}: no such endpoint", request.uri().path());
-    refused(StatusCode::NOT_FOUND, Problem::new(64, error).hint("/, /metrics, /v1/status"))
+    refused(StatusCode::NOT_FOUND, Problem::new(64, error).hint("try /, /metrics or /v1/status"))
 }
 
 async fn index(headers: HeaderMap) -> Response {
@@ -157,7 +157,7 @@ async fn stream(
     console.live.page(path.filter(|path| !path.is_empty()), move || access.is_let_in(&visitor))
 }
 
-/// Without a daemon there is a page all the same: `woodward_up 0`.
+/// Serves the metrics. Without a daemon, the response still succeeds and has `woodward_up 0`.
 async fn figures(State(console): State<Console>) -> Answer {
     let answers = console.live.answers().await.unwrap_or_default();
     let endpoints = answers.endpoints.clone();
@@ -201,7 +201,7 @@ async fn pass_on(
     relay::relay(route, &address, query, &answers, &name, is_let_in).await.map_err(relay::answer)
 }
 
-/// Whether only this host can connect there.
+/// Returns whether only this host can connect to the address.
 pub fn is_loopback(listen: SocketAddr) -> bool {
     listen.ip().is_loopback()
 }

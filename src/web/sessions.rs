@@ -1,6 +1,7 @@
-//! Who is logged in: a cookie for the browser, and a token that only the page itself can read.
+//! Login sessions. Each has a cookie for the browser, and a CSRF token that only the page itself can read.
 //!
-//! Sessions live in memory and end with the console, by logging out, or when nothing was asked for half a day.
+//! Sessions are kept in memory. They end when the console exits, when the user logs out, or after twelve
+//! hours without a request.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -9,29 +10,29 @@ use woodward_engine::Time;
 
 use crate::os::clock;
 
-/// A session that was not used for longer is over.
+/// A session expires when it has not been used for this long.
 const SESSION_LIFETIME: std::time::Duration = std::time::Duration::from_secs(12 * 3600);
-/// More are not kept: the one that was not used for longest goes.
+/// The maximum number of sessions. Beyond it, the least recently used one is dropped.
 const MAX_SESSIONS: usize = 1000;
 
-/// A person who has logged in.
+/// The session of a logged-in user.
 #[derive(Clone, Debug)]
 pub struct Session {
-    /// Name of the user.
+    /// The user name.
     pub name: String,
-    /// What the page sends with whatever changes something.
+    /// The CSRF token that the page sends with every change.
     pub token: String,
-    /// Of the password that it began with.
+    /// Identifies the password that was valid at login. The session ends when the password changes.
     pub mark: Option<String>,
     used: Time,
 }
 
-/// All of them, by the values of their cookies.
+/// All sessions, by the value of their cookie.
 #[derive(Debug, Default)]
 pub struct Sessions(Mutex<HashMap<String, Session>>);
 
 impl Sessions {
-    /// Begins one; gives the value of its cookie.
+    /// Starts a session, and returns it with the value of its cookie.
     pub fn begin(&self, name: &str, mark: Option<String>) -> (String, Session) {
         let (cookie, now) = (secret(), clock::lasting());
         let session = Session { name: name.to_owned(), token: secret(), mark, used: now };
@@ -47,7 +48,7 @@ impl Sessions {
         (cookie, session)
     }
 
-    /// The one of this cookie, if it goes on.
+    /// Returns the session for this cookie unless it has expired, and marks it as used.
     pub fn find(&self, cookie: &str) -> Option<Session> {
         let now = clock::lasting();
         let mut all = self.lock();
@@ -56,7 +57,7 @@ impl Sessions {
         Some(session.clone())
     }
 
-    /// Logs out.
+    /// Ends the session for this cookie.
     pub fn end(&self, cookie: &str) {
         self.lock().remove(cookie);
     }
@@ -66,15 +67,15 @@ impl Sessions {
     }
 }
 
-/// 32 bytes that nobody can guess, in letters and digits.
+/// Returns 32 random bytes in hexadecimal.
 pub fn secret() -> String {
     let mut bytes = [0u8; 32];
-    // Without randomness nobody may be let in: a panic here is an answer, and the end of nothing else.
+    // Without randomness, no login may succeed. The panic fails only this request.
     assert!(getrandom::fill(&mut bytes).is_ok(), "cannot get random numbers from the kernel");
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Whether two secrets are the same, in the same time wherever they differ.
+/// Compares two secrets in a time that does not depend on where they differ.
 pub fn same(one: &str, other: &str) -> bool {
     let differ = one.bytes().zip(other.bytes()).fold(0, |sum, (a, b)| sum | (a ^ b));
     one.len() == other.len() && std::hint::black_box(differ) == 0

@@ -1,4 +1,4 @@
-//! Verbs that change something: start, stop, restart, hold, release.
+//! Tests the commands that change something: start, stop, restart, hold and release.
 
 use serde_json::Value;
 

@@ -1,4 +1,4 @@
-//! Verbs that only ask: status, why, logs, events, is-up.
+//! Tests the read-only commands: status, why, logs, events and is-up.
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
@@ -134,7 +134,7 @@ fn following_goes_on_when_an_apply_sends_the_output_elsewhere() {
         bed.command().args(["logs", "-f", "a"]).stdout(file).spawn().expect("it can be started");
     let seen = |times| move |bed: &Bed| bed.read("followed").matches("here\n").count() == times;
     bed.wait("the line", seen(1));
-    // Its lines are numbered from 1 again.
+    // After the apply, its lines are numbered from 1 again.
     bed.write("tree.toml", &tree("output = { file = \"a.log\" }\n"));
     bed.ask(&["apply"]);
     bed.wait("the line again", seen(2));

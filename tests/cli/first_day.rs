@@ -1,4 +1,5 @@
-//! What somebody looks for on the first day: several at once, the background, the end, the past.
+//! Tests what a new user tries first: acting on several services, running in the background, shutting down,
+//! and looking at the past.
 
 use std::process::Output;
 
@@ -47,7 +48,7 @@ fn state(bed: &Bed) -> String {
     bed.path().join("state").display().to_string()
 }
 
-/// `woodward run --detach` in the bed.
+/// Runs `woodward run --detach` in the test directory.
 fn detached(bed: &Bed, tree: &str) -> Output {
     let file = bed.write("tree.toml", tree);
     let mut command = bed.command();

@@ -1,4 +1,4 @@
-//! What exit 0 guarantees, and how commands wait: `docs/reference/exit-codes.md`.
+//! Tests what exit code 0 guarantees and how commands wait, as documented in `docs/reference/exit-codes.md`.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! The command line as an operator has it: what each verb prints, and how it ends.
+//! Tests the command line as an operator uses it: the output and exit code of each command.
 
 mod acting;
 mod asking;
@@ -17,7 +17,7 @@ use std::process::Output;
 
 use crate::support::bed::Bed;
 
-/// A web service that says when it is ready, and a pair of which the second goes with the first.
+/// A tree with a web service that reports readiness, and a `rest_for_one` pair.
 const TREE: &str = r#"
 id = "t"
 
@@ -39,7 +39,8 @@ strategy = "rest_for_one"
   command = ["sleep", "1000"]
 "#;
 
-/// Runs a client command that must end with this code; what it printed, errors last.
+/// Runs a client command and asserts its exit code and that its output contains `texts`. Returns stdout
+/// followed by stderr.
 fn check(bed: &Bed, args: &[&str], code: i32, texts: &[&str]) -> String {
     let Output { status, stdout, stderr } = bed.client(args);
     let text = String::from_utf8_lossy(&stdout).into_owned() + &String::from_utf8_lossy(&stderr);

@@ -1,4 +1,4 @@
-//! What is refused, with which exit code, and what is said.
+//! Tests the exit codes and messages of rejected commands.
 
 use super::check;
 use crate::support::bed::Bed;

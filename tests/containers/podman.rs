@@ -1,7 +1,7 @@
-//! Containers as children, run by a real podman: those of `supervisors/containers.toml`, and one that says how it is inside.
+//! Tests containers as services under a real podman, including those of `supervisors/containers.toml`.
 //!
-//! Needs what `examples/analysis/install` installs. Images and containers are in the directory of the test; no registry is
-//! asked.
+//! The tests need what `examples/analysis/install` installs. Images and containers are stored in the test's
+//! directory, and no registry is contacted.
 
 use std::cell::Cell;
 use std::fs;
@@ -10,7 +10,8 @@ use std::sync::Once;
 
 use crate::support::bed::{Bed, free_port, kill, repository, write_program};
 
-/// A container that says when it can be asked to stop, and when it was.
+/// A tree with a container that prints a line when its SIGTERM handler is installed, and another when it
+/// runs.
 const LISTENS: &str = r#"
 id = "t"
 shutdown = "55s"
@@ -49,11 +50,11 @@ pub(super) fn remove_containers(bed: &Bed) {
     Command::new("umount").arg("-l").arg(bed.path().join("images/overlay")).output().ok();
 }
 
-/// A bed whose podman has its files there, too.
+/// A test directory with its own podman storage.
 struct Site(Bed);
 
 impl Site {
-    /// With the image of the analysis site.
+    /// Creates the directory and builds the image of the analysis example.
     fn new() -> Site {
         let bed = Bed::new();
         private_storage(&bed);
@@ -68,7 +69,7 @@ impl Site {
         command.envs(environment(&self.0))
     }
 
-    /// Programs in `bin` come first.
+    /// Starts woodward, with the test's `bin` directory first in PATH.
     fn run(&mut self, args: &[String]) {
         let [storage, engine, own] =
             ["storage.conf", "containers.conf", "bin"].map(|name| self.0.path().join(name));
@@ -81,14 +82,14 @@ impl Site {
         });
     }
 
-    /// What is done instead of podman; the real one is `/usr/bin/podman`.
+    /// Installs a podman wrapper that runs `script` before the real `/usr/bin/podman`.
     fn engine(&self, script: &str) {
         fs::create_dir(self.0.path().join("bin")).expect("a directory can be made");
         let text = format!("#!/bin/sh\n{script}\nexec /usr/bin/podman \"$@\"\n");
         write_program(&self.0.path().join("bin/podman"), &text);
     }
 
-    /// Names of all containers that the engine knows, dead ones too.
+    /// Returns the names of all containers, including stopped ones.
     fn containers(&self) -> Vec<String> {
         let mut podman = Command::new("podman");
         let said = done(self.with_engine(podman.args(["ps", "--all", "--format={{.Names}}"])));
@@ -106,7 +107,7 @@ impl Drop for Site {
     }
 }
 
-/// What it says; it must succeed.
+/// Runs a command that must succeed, and returns its output.
 fn done(command: &mut Command) -> String {
     let Output { status, stdout, stderr } = command.output().unwrap_or_else(|e| panic!("{command:?}: {e}"));
     assert!(status.success(), "{command:?}: {}", String::from_utf8_lossy(&stderr));
@@ -118,8 +119,9 @@ fn children(pid: i32) -> Vec<i32> {
     text.split_whitespace().filter_map(|pid| pid.parse().ok()).collect()
 }
 
-/// The engine's monitor and the container's first process, below what stands for them. A client of the engine is a child,
-/// too, while it starts the container or asks something.
+/// Returns the PIDs of the runtime's monitor and the container's first process, below woodward's wrapper
+/// process `own`. Returns `None` while the wrapper also has a podman client as a child, as it does during the
+/// start.
 fn inside(own: i32) -> Option<(i32, i32)> {
     let [monitor] = children(own)[..] else { return None };
     Some((monitor, *children(monitor).first()?))
@@ -265,7 +267,8 @@ fn a_slow_engine_leaves_no_dead_container_however_short_the_shutdown_is() {
     assert_eq!(site.containers(), [] as [String; 0], "{}", site.0.output());
 }
 
-/// What is left, and what woodward has said, when podman fails so often to say whose a container is whose monitor was killed.
+/// Kills a container's wrapper and shuts down, while podman fails `times` times to report the container's
+/// monitor. Returns the remaining containers and woodward's output.
 fn ended_while_the_engine_fails(times: usize) -> (Vec<String>, String) {
     let mut site = Site::new();
     let failed = at_of(&site.0, "failed");
@@ -292,7 +295,7 @@ fn an_engine_that_fails_for_a_moment_leaves_no_dead_container() {
 #[test]
 fn an_engine_that_cannot_tell_what_is_left_is_quoted() {
     let (left, said) = ended_while_the_engine_fails(1000);
-    assert_eq!(left, ["t.s"], "nobody knows whose it is");
+    assert_eq!(left, ["t.s"], "a container whose owner is unknown is not removed");
     assert!(said.contains("cannot remove the container t.s: podman: Error: database is locked"), "{said}");
 }
 
@@ -333,7 +336,7 @@ fn what_a_runtime_leaves_for_a_moment_is_not_taken_for_its_container() {
     let mut bed = Bed::new();
     let bin = bed.path().join("bin");
     fs::create_dir(&bin).expect("a directory can be made");
-    // crun leaves a process that ends a moment later; here it comes last and stays longer.
+    // crun leaves behind a process that exits a moment later. This one starts last and lives longer.
     write_program(
         &bin.join("runc"),
         "#!/bin/sh\n/usr/sbin/runc \"$@\" || exit\ncase \" $* \" in *' run '*) sleep 0.5 & ;; esac\n",

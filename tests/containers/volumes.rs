@@ -1,4 +1,5 @@
-//! The data of a container survives whatever woodward does to it, under podman and under a real Docker Engine.
+//! Tests that a container's data survives whatever woodward does to it, under podman and under a real Docker
+//! Engine.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -29,7 +30,7 @@ options = ["-v", "/option", "--mount=type=volume,dst=/mount"]
 struct Host {
     runtime: &'static str,
     environment: Vec<(&'static str, String)>,
-    /// `tests/beds/docker/run`, which exits when its standard input is closed.
+    /// The process of `tests/beds/docker/run`, which exits when its standard input is closed.
     dockerd: Option<Child>,
     bed: Bed,
 }

@@ -1,4 +1,4 @@
-//! Alerts over TLS, to a real mail server (aiosmtpd) and an HTTPS webhook.
+//! Tests alerts over TLS, with a real mail server (aiosmtpd) and an HTTPS webhook.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use crate::support::bed::{Bed, program, repository};
 
-/// Gives up at once, so that the alert is sent without delay.
+/// A tree that gives up at once, so that the alert is sent without delay.
 const TREE: &str = "id = \"t\"\nintensity = 0\n[[child]]\nid = \"a\"\ncommand = [\"false\"]\n";
 
 const CERTIFICATES: &str = "
@@ -18,7 +18,7 @@ const CERTIFICATES: &str = "
 
 struct Servers {
     process: Child,
-    /// Of the mail server and the webhook.
+    /// The ports of the mail server and the webhook.
     ports: Vec<String>,
     bed: Bed,
 }

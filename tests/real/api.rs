@@ -1,5 +1,6 @@
-//! The socket's API is a contract: `docs/openapi.json` describes every address of a daemon and no other, and the answers of one
-//! that runs fit it, with no field more. The clients in `examples/clients` speak it.
+//! Checks the socket's API against its contract. `docs/openapi.json` must describe exactly the daemon's
+//! endpoints, and real responses must match it without extra fields. The clients in `examples/clients` are
+//! tested too.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,7 +13,7 @@ use serde_json::{Map, Value};
 use crate::support::bed::{Bed, program, repository};
 use crate::support::etcd::Etcd;
 
-/// Named as in the examples of the description.
+/// A tree with the names that the examples in the OpenAPI description use.
 const TREE: &str = r#"
 id    = "site"
 order = "dependencies"
@@ -29,7 +30,7 @@ after   = ["web"]
 command = ["sleep", "1000"]
 "#;
 
-/// Addresses of the router with their methods, as the description writes them.
+/// Returns the router's endpoints and methods, in the notation of the OpenAPI description.
 fn routes(bed: &Bed) -> BTreeSet<(String, String)> {
     let source = fs::read_to_string(repository("src/control/server.rs")).expect("the router is there");
     let mut routes = BTreeSet::new();
@@ -37,7 +38,7 @@ fn routes(bed: &Bed) -> BTreeSet<(String, String)> {
         let (address, handlers) = line.split_once("\", ").expect("an address and its handlers");
         for method in ["get", "post"].into_iter().filter(|method| handlers.contains(&format!("{method}("))) {
             if address == "/v1/{verb}" {
-                // A daemon tells its verbs to whoever names a wrong one.
+                // The daemon lists its commands in the hint for an unknown one.
                 let (_, answer) = ask(bed, "POST", "/v1/nonsense?path=web");
                 let answer: Value = serde_json::from_str(&answer).expect("a problem is JSON");
                 let verbs = answer["hint"].as_str().expect("a hint").split(", ");
@@ -68,7 +69,8 @@ fn every_address_is_described_and_its_answers_fit() {
             let may_refuse = operation["tags"][0] == "cluster";
             description.check(&bed, "get", &address, operation, may_refuse);
         } else if operation["operationId"] != "shutdown" {
-            // Of nobody, so that nothing is done; but first every parameter has to be known.
+            // Use a path that does not exist, so that nothing happens. The daemon still validates every
+            // parameter first.
             let (_, answer) = ask(&bed, "POST", &address);
             let answer: Value = serde_json::from_str(&answer).expect("a problem is JSON");
             let error = answer["error"].as_str().unwrap_or_default();
@@ -115,7 +117,7 @@ fn the_verbs_of_a_cluster_are_described() {
 fn the_answers_of_a_cluster_fit() {
     let (etcd, mut bed) = (Etcd::of(1), Bed::new());
     bed.settings(&format!("node = \"gas01\"\netcd = [\"{}\"]\n", etcd.url(0)));
-    // With a right to run that a busy machine does not let pass.
+    // The lease is long enough not to expire on a busy machine.
     let failover = "[failover]\nnodes = [\"gas01\", \"gas02\"]\ngate = false\n\
                     timing = { beat = \"500ms\", hold = \"15s\", wait = \"18s\" }\n";
     let file = bed.write(
@@ -138,7 +140,7 @@ fn the_answers_of_a_cluster_fit() {
             description.check(&bed, &method, &asked, &operation, false);
         }
     }
-    // With a person's word in it.
+    // Check again now that the status includes an operator's comment.
     let cluster = &description.0["paths"]["/v1/cluster"]["get"];
     description.check(&bed, "get", "/v1/cluster", cluster, false);
     bed.stop();
@@ -147,7 +149,7 @@ fn the_answers_of_a_cluster_fit() {
 mod clients {
     use super::{Command, program, repository};
 
-    /// Built, installed and tried against this program.
+    /// Builds and installs the client libraries, and tests them against this program.
     #[test]
     fn do_what_they_promise() {
         let mut run = Command::new(repository("tests/clients/run"));
@@ -157,7 +159,7 @@ mod clients {
     }
 }
 
-/// `docs/openapi.json`.
+/// The contents of `docs/openapi.json`.
 struct Description(Value);
 
 impl Description {
@@ -166,7 +168,7 @@ impl Description {
         Description(serde_json::from_str(&text).expect("it is JSON"))
     }
 
-    /// Address, method, and what is said of it.
+    /// Returns the path, method and description of every operation.
     fn operations(&self) -> Vec<(String, String, Value)> {
         let paths = self.0["paths"].as_object().expect("paths");
         let of = |(address, methods): (&String, &Value)| {
@@ -176,7 +178,8 @@ impl Description {
         paths.iter().flat_map(of).collect()
     }
 
-    /// The address with the example of each parameter; `nobody`: about a path and a file that are not there.
+    /// Returns a URL with the example value of each parameter. If `nobody` is set, it names a path and a file
+    /// that do not exist.
     fn example(&self, address: &str, operation: &Value, nobody: bool) -> String {
         let (mut address, mut query) = (address.to_owned(), Vec::new());
         for parameter in operation["parameters"].as_array().into_iter().flatten() {
@@ -201,7 +204,7 @@ impl Description {
         self.0["components"]["schemas"]["Problem"].clone()
     }
 
-    /// Asks, and holds the answer against what is said of it.
+    /// Sends a request and validates the response against the operation's description.
     fn check(&self, bed: &Bed, method: &str, address: &str, operation: &Value, may_refuse: bool) {
         let (head, body) = ask(bed, &method.to_uppercase(), address);
         if may_refuse && !head.contains(" 200 ") {
@@ -227,7 +230,7 @@ impl Description {
         );
     }
 
-    /// What is wrong with a value by its schema. A field that is not described is wrong too.
+    /// Returns how a value violates its schema. An undocumented field is a violation too.
     fn faults(&self, schema: &Value, value: &Value, at: &str) -> Vec<String> {
         if let Some(name) = schema["$ref"].as_str() {
             return self.faults(self.named(name), value, at);
@@ -274,7 +277,7 @@ impl Description {
         self.0.pointer(name.trim_start_matches('#')).expect("a reference leads somewhere")
     }
 
-    /// One object with the fields of all.
+    /// Merges the schemas of an `allOf` into one object schema.
     fn together(&self, parts: &[Value]) -> Value {
         let (mut properties, mut required) = (Map::new(), Vec::new());
         for part in parts {
@@ -299,10 +302,10 @@ fn is_a(value: &Value, kind: &str) -> bool {
     }
 }
 
-/// Head and body of an answer.
+/// Sends an HTTP request to the socket, and returns the response's headers and body.
 fn ask(bed: &Bed, method: &str, address: &str) -> (String, String) {
     let mut stream = UnixStream::connect(bed.socket()).expect("woodward listens");
-    // Of 1.0, so that the end of the connection is the end of the answer.
+    // With HTTP/1.0, the response ends when the connection closes.
     write!(stream, "{method} {address} HTTP/1.0\r\n\r\n").expect("it reads");
     let mut text = String::new();
     stream.read_to_string(&mut text).expect("it answers in text");

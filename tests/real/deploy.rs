@@ -1,4 +1,5 @@
-//! Good and bad deploys of PostgreSQL, a migration, gunicorn on a `listen` socket and a worker pool, under a request loop.
+//! Tests good and bad deploys of PostgreSQL, a migration, gunicorn on a `listen` socket and a worker pool,
+//! under a request loop.
 
 use std::fs::{self, Permissions};
 use std::io::{self, Read, Write};
@@ -83,7 +84,8 @@ fn no_request_is_refused_during_good_and_bad_deploys() {
     assert_eq!(bed.pid("shop/worker1"), second_worker, "the rollout stopped at the first worker");
     serves("v2 3");
 
-    // A limit in the tree file, and not `--timeout`, so that a slow machine does not make the rollback time out as well.
+    // Use a limit in the tree file instead of `--timeout`, so that a slow machine does not make the rollback
+    // time out as well.
     let site = include_str!("deploy/site.toml")
         .replace("ready.notify = true", "ready = { notify = true, within = \"2s\" }");
     bed.write("site.toml", &site);

@@ -1,4 +1,4 @@
-//! woodward together with other installed software. These tests need root and `make needs`.
+//! Tests woodward together with other installed software. These tests need root and `make needs`.
 
 mod alerts;
 mod api;

@@ -1,11 +1,11 @@
-//! `woodward top` in a real terminal multiplexer, by its keys.
+//! Tests `woodward top` by sending keys to it in tmux.
 
 use std::process::Command;
 
 use crate::support::bed::{Bed, kill, lives, program};
 use crate::support::daemon::daemon_pid;
 
-/// A terminal of its own. Dropping it ends what runs there.
+/// A private tmux server. Dropping it kills everything that runs there.
 struct Terminal(String);
 
 impl Terminal {
@@ -23,7 +23,7 @@ impl Terminal {
 
 impl Drop for Terminal {
     fn drop(&mut self) {
-        // It may have ended with its last window.
+        // The server may have exited with its last window.
         let _ = Command::new("tmux").args(["-L", &self.0, "kill-server"]).output();
     }
 }
@@ -67,7 +67,7 @@ fn keys_count_while_the_daemon_hangs() {
     bed.wait("the question", |_| terminal.shows("why t/a: waiting for the daemon"));
     terminal.run(&["send-keys", "/"]);
     bed.wait("a search", |_| terminal.shows("search:"));
-    // The answer waits for the end of the search.
+    // The response to `why` is not shown until the search is closed.
     bed.wait("what is wrong", |_| terminal.shows("showing its last known state"));
     assert!(terminal.shows("search:") && terminal.shows(&pid));
     terminal.run(&["send-keys", "Escape"]);

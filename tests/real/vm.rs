@@ -1,6 +1,8 @@
-//! What the machine of the tests hides: control groups of version 2 alone, the kernel and the journal of a current release.
+//! Tests in a virtual machine what the test host cannot show: a pure cgroup v2 hierarchy, and a current
+//! kernel and journald.
 //!
-//! One virtual machine runs all of `tests/beds/vm/checks`; each test here looks at the answer to its own.
+//! One virtual machine runs all scripts in `tests/beds/vm/checks`. Each test asserts the result of the script
+//! with the same name.
 
 use std::fs;
 use std::process::Command;
@@ -8,7 +10,7 @@ use std::sync::OnceLock;
 
 use crate::support::bed::{program, repository};
 
-/// The machine's answers; `Err`: there was no machine.
+/// Returns the output of all checks, or an error if the virtual machine could not run them.
 fn answers() -> &'static Result<String, String> {
     static ANSWERS: OnceLock<Result<String, String>> = OnceLock::new();
     ANSWERS.get_or_init(|| {
@@ -31,7 +33,7 @@ fn checks() -> Vec<String> {
     names
 }
 
-/// The check of this name went well.
+/// Asserts that the check with this name passed.
 fn holds(name: &str) {
     let answers = answers().as_ref().unwrap_or_else(|why| panic!("{why}"));
     let output: Vec<&str> = answers.lines().filter_map(|line| line.strip_prefix(name)).collect();

@@ -1,6 +1,6 @@
-//! The mini-ACS under woodward: fourteen real CORBA processes, and what each failure restarts.
+//! Runs the mini-ACS, fourteen real CORBA processes, under woodward, and checks what each failure restarts.
 //!
-//! Needs what `examples/mini-acs/install` installs; without it these tests fail, they do not skip.
+//! The tests need what `examples/mini-acs/install` installs. Without it they fail instead of being skipped.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -10,35 +10,35 @@ use std::sync::Mutex;
 use crate::init::until;
 use crate::support::bed::{Bed, is_port_free, kill, lives, repository};
 
-/// Every port of one ACS instance below its base, as the trees of these tests use them.
+/// The offsets from an instance's base port of all ports that these tests use.
 const OFFSETS: [u16; 16] = [0, 1, 2, 3, 4, 5, 6, 7, 11, 12, 13, 20, 50, 52, 54, 56];
 
-/// Instance numbers given out in this test run, so that parallel tests do not look for free ports at the same moment.
+/// The instance numbers in use in this test run, so that parallel tests do not pick the same free ports.
 static TAKEN: Mutex<Vec<u16>> = Mutex::new(Vec::new());
 
-/// A running mini-ACS on an instance number of its own.
+/// A running mini-ACS with its own instance number.
 pub struct Acs {
     pub bed: Bed,
     instance: Instance,
 }
 
-/// An instance number that nobody else of this test run has.
+/// An ACS instance number that is reserved for one test.
 pub struct Instance(u16);
 
 impl Instance {
-    /// 1 to 9.
+    /// Returns the number, from 1 to 9.
     pub fn number(&self) -> u16 {
         self.0
     }
 }
 
 impl Acs {
-    /// With the tree as it stands in `supervisors`.
+    /// Starts `supervisors/acs.toml` and waits until it is up.
     pub fn up() -> Acs {
         Acs::up_with(&[])
     }
 
-    /// With further variables.
+    /// Like [`Acs::up`], with additional variables.
     fn up_with(vars: &[&str]) -> Acs {
         let container = repository("examples/mini-acs/cpp/miniContainer");
         assert!(
@@ -58,7 +58,7 @@ impl Acs {
         acs
     }
 
-    /// Path and generation of every process.
+    /// Returns the generation of every service, by path.
     fn generations(&self) -> BTreeMap<String, u64> {
         let rows = self.bed.status().into_iter().filter(|row| row["kind"] == "service");
         rows.map(|row| {
@@ -70,7 +70,8 @@ impl Acs {
         .collect()
     }
 
-    /// Does `harm`, waits until `victim` has been started again and all is up, and gives the paths of all that are new.
+    /// Runs `harm`, and waits until `victim` has restarted and everything is up. Returns the paths of all
+    /// restarted services.
     fn restarted_by(&self, victim: &str, harm: impl FnOnce()) -> Vec<String> {
         let before = self.generations();
         harm();
@@ -84,12 +85,13 @@ impl Acs {
             .collect()
     }
 
-    /// `kill -9` of one process; gives the paths of all that were started again.
+    /// Kills a service with SIGKILL, and returns the paths of all restarted services.
     pub fn restarted_by_kill_of(&self, victim: &str) -> Vec<String> {
         self.restarted_by(victim, || kill(self.bed.pid(victim), libc::SIGKILL))
     }
 
-    /// `miniacs.py ctl ARGS`: what it prints, if it succeeds. Whoever is asked has a minute, unless `args` say less.
+    /// Runs `miniacs.py ctl ARGS`, and returns its output if it succeeds. The timeout is a minute, unless
+    /// `args` set another.
     pub fn ctl(&self, args: &[&str]) -> Option<String> {
         let mut command = Command::new("python3");
         command.arg(repository("examples/mini-acs/miniacs.py")).args(["ctl", "--timeout", "60"]).args(args);
@@ -100,7 +102,7 @@ impl Acs {
         out.status.success().then(|| String::from_utf8_lossy(&out.stdout).into_owned())
     }
 
-    /// Paths of services in the order in which their processes ended.
+    /// Returns the paths of the services in the order in which they exited.
     fn ended(&self) -> Vec<String> {
         let facts = self.bed.ask(&["events", "--json"]);
         let facts = facts
@@ -112,7 +114,7 @@ impl Acs {
         paths.filter(|path| services.contains_key(path)).collect()
     }
 
-    /// What the manager says of its containers, as soon as it knows all three.
+    /// Waits until the manager knows all three containers, and returns its list of them.
     fn containers(&self) -> String {
         let known = RefCell::new(String::new());
         self.bed.wait("three containers to be logged in", |_| {
@@ -129,7 +131,8 @@ impl Drop for Instance {
     }
 }
 
-/// An instance of which no port is taken, the ports of more notification services too. Waits for one: there are nine.
+/// Reserves an instance whose ports are all free, including those of additional notification services. There
+/// are only nine, so this may wait.
 pub fn free_instance() -> Instance {
     let free = |n: &u16| OFFSETS.iter().all(|offset| is_port_free([0, 0, 0, 0], 3000 + 100 * n + offset));
     until("an ACS instance number to be free", || {
@@ -145,7 +148,7 @@ fn a_hung_channel_is_found_and_restarted_with_its_logger_and_nobody_else() {
     let acs = Acs::up_with(&["check=500ms"]);
     acs.bed.wait("everybody to have answered", |bed| {
         let services = bed.status().into_iter().filter(|row| row["kind"] == "service");
-        // The interface repository is not critical: it is asked once a minute.
+        // The interface repository is not critical, so it is checked only once a minute.
         services
             .filter(|row| row["path"] != "acs/interface-repository")
             .all(|row| row["health"]["good"].as_u64() > Some(0))

@@ -1,5 +1,5 @@
-//! The tree of a real ACS, and one imported from a database, with stand-ins for the programs of ACS: what they are called
-//! with, when they count as ready, who restarts with whom, and how all is stopped.
+//! Runs the tree of a real ACS, and one imported from a configuration database, with stand-ins for the ACS
+//! programs. The tests check the arguments, readiness, restart groups and stop order.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use crate::sites::acs::{Instance, free_instance};
 use crate::support::bed::{Bed, kill, program, repository};
 use crate::systemd::Systemd;
 
-/// Programs of ACS in the PATH of its login profile.
+/// The ACS programs that are in the PATH of its login profile.
 const PROGRAMS: [&str; 15] = [
     "ACSStartContainerPy",
     "acsLogSvc",
@@ -27,14 +27,14 @@ const PROGRAMS: [&str; 15] = [
     "maciManagerShutdown",
     "tao_nsadd",
 ];
-/// Those of TAO, below `ACE_ROOT`.
+/// The TAO programs, which are below `ACE_ROOT`.
 const TAO: [&str; 3] =
     ["Naming_Service/tao_cosnaming", "IFR_Service/tao_ifr_service", "Notify_Service/tao_cosnotification"];
 
-/// Puts stand-ins where a profile with `bin` in its PATH and `ace` for ACE_ROOT finds them.
+/// Installs the stand-ins in `home/bin`, for PATH, and in `home/ace`, for `ACE_ROOT`.
 fn stand_ins(home: &Path) {
-    // Written by a process of its own: what is written here may still be open in a child of another test, and then nobody can
-    // execute it.
+    // Let another process write the file. If this one did, a child forked by another test could inherit the
+    // descriptor, and executing the file would fail.
     let own = home.join("stand-in");
     let copied = Command::new("cp").arg(repository("tests/beds/stand-ins/acs")).arg(&own).status();
     assert!(copied.is_ok_and(|status| status.success()), "a stand-in");
@@ -46,12 +46,12 @@ fn stand_ins(home: &Path) {
     }
 }
 
-/// Whether services with a /tmp of their own see nothing at this place.
+/// Returns whether this path is invisible to services with a private `/tmp`.
 pub fn is_hidden_by_private_tmp(place: &Path) -> bool {
     ["/tmp", "/var/tmp"].iter().any(|hidden| place.starts_with(hidden))
 }
 
-/// A directory that services with a /tmp of their own see, too, wherever this repository lies.
+/// Creates a temporary directory that services with a private `/tmp` can see, wherever this repository is.
 pub fn directory_outside_tmp() -> tempfile::TempDir {
     let home = std::env::var("HOME").unwrap_or_default();
     [env!("CARGO_TARGET_TMPDIR"), "/var/lib", &home]
@@ -61,7 +61,7 @@ pub fn directory_outside_tmp() -> tempfile::TempDir {
         .expect("a directory outside /tmp")
 }
 
-/// An ACS that runs.
+/// A running ACS made of stand-ins.
 struct Acs {
     bed: Bed,
     home: tempfile::TempDir,
@@ -81,7 +81,7 @@ impl Acs {
             path("bin"),
             std::env::var("PATH").unwrap_or_default()
         );
-        // The login profile as a layer has it: a site's own file.
+        // Provide the login profile as a site would, in a file of its own.
         fs::write(acs.home.path().join("acs.env"), profile).expect("a profile");
         let text = fs::read_to_string(tree).expect("a tree");
         let own = acs.home.path().join("acs.toml");
@@ -89,7 +89,7 @@ impl Acs {
         let vars = [
             format!("instance={}", acs.instance.number()),
             format!("account={user}"),
-            // Twice the time that ACS gives its services.
+            // Double the timeouts that ACS gives its services.
             "m=4".to_owned(),
             format!("acsdata={}", path("data")),
             format!("tmp={}", path("tmp")),
@@ -106,13 +106,14 @@ impl Acs {
         self.home.path().join(format!("tmp/ACS_INSTANCE.{}/calls", self.instance.number()))
     }
 
-    /// Everything that was called so far, a line each.
+    /// Returns the command lines that the stand-ins have been called with so far.
     fn calls(&self) -> Vec<String> {
         let text = fs::read_to_string(self.calls_file()).expect("calls");
         text.lines().map(str::to_owned).collect()
     }
 
-    /// `kill -9`; the paths of what has another process when all is up again.
+    /// Kills a service with SIGKILL, waits until everything is up, and returns the paths of all restarted
+    /// services.
     fn kill(&self, victim: &str) -> Vec<String> {
         let services = || {
             let rows = self.bed.status().into_iter().filter(|row| row["kind"] == "service");
@@ -127,12 +128,12 @@ impl Acs {
         services().into_iter().filter(|service| !before.contains(service)).map(|(path, _)| path).collect()
     }
 
-    /// The base of its ports.
+    /// Returns the instance's base port.
     fn base(&self) -> u16 {
         3000 + 100 * self.instance.number()
     }
 
-    /// Stops everything; what was called meanwhile.
+    /// Stops everything, and returns the calls that were made while stopping.
     fn stop(self) -> Vec<String> {
         let before = self.calls().len();
         let Acs { bed, home, instance } = self;
@@ -234,7 +235,7 @@ fn templates_of_a_real_acs_run_side_by_side_under_systemd() {
         format!("systemctl is-active {}", names.join(" "))
     };
     assert!(systemd.holds(&up(0)) && systemd.holds(&up(7)));
-    // The port rule: 4000 and up for instance 0, 3x50 and up for others.
+    // Container ports start at 4000 for instance 0, and at 3x50 for instance x.
     systemd.wait("grep -q 'maciContainer bilboContainer .*:4000 ' /srv/acs/tmp/ACS_INSTANCE.0/calls");
     systemd.wait("grep -q 'maciContainer bilboContainer .*:3750 ' /srv/acs/tmp/ACS_INSTANCE.7/calls");
 

@@ -1,7 +1,9 @@
-//! The trees of a monitor of alerts, of a Grid site and of an array of antennas, with their real programs: what dies loses no work.
+//! Runs the example trees of an alert monitor, a grid site and an antenna array with their real programs, and
+//! checks that crashes lose no work.
 //!
-//! Need what `examples/integral/install`, `examples/grid/install` and `examples/mini-acs/install` install; without it these tests
-//! fail, they do not skip. `make sites` tries them at the size that the sites have, and prints the figures of `docs/reference/example-sites.md`.
+//! The tests need what `examples/integral/install`, `examples/grid/install` and `examples/mini-acs/install`
+//! install. Without it they fail instead of being skipped. `make sites` runs them at full size, and prints
+//! the figures for `docs/reference/example-sites.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -14,12 +16,12 @@ use crate::support::bed::{Bed, free_port, kill, program, repository};
 use crate::support::random::Random;
 use crate::support::wait;
 
-/// Whether the sites are tried at the size that they have: `make sites`.
+/// Returns whether the sites run at their full size, as with `make sites`.
 pub fn whole() -> bool {
     std::env::var_os("SITES").is_some()
 }
 
-/// A tree of `supervisors/` that runs, with ports of its own.
+/// A running tree from `supervisors/`, with ports of its own.
 struct Site {
     bed: Bed,
     ports: Vec<u16>,
@@ -42,7 +44,7 @@ impl Site {
         self.bed.path().join("state")
     }
 
-    /// A program of the site that must succeed.
+    /// Runs a program that must succeed, and returns its output.
     fn ask(&self, mut command: Command) -> String {
         let Output { status, stdout, stderr } =
             command.output().unwrap_or_else(|e| panic!("{command:?}: {e}"));
@@ -50,7 +52,7 @@ impl Site {
         String::from_utf8_lossy(&stdout).into_owned()
     }
 
-    /// `kill -9`; the paths of what has another process when all is up again.
+    /// Kills `victim` with SIGKILL, waits until everything is up, and returns which of `all` were restarted.
     fn kill(&self, victim: &str, all: &[&str]) -> Vec<String> {
         let before: Vec<u64> = all.iter().map(|path| self.bed.generation(path)).collect();
         let own = self.bed.generation(victim);
@@ -101,7 +103,7 @@ fn an_alert_is_analysed_whatever_dies() {
     site.bed.stop();
 }
 
-/// Seconds, with one digit.
+/// Formats the elapsed time in seconds, with one decimal.
 fn seconds(since: Instant) -> String {
     format!("{:.1} s", since.elapsed().as_secs_f64())
 }
@@ -115,7 +117,7 @@ fn a_site_loses_no_job_while_its_batch_controller_is_killed() {
         command.env("SLURM_CONF", site.state().join("slurm.conf")).env("JOB_SECONDS", "0.5").args(args);
         command
     };
-    // None: its controller was too busy to answer.
+    // Returns `None` if the Slurm controller was too busy to answer.
     let slurm = |program: &str, args: &[&str]| {
         let output = command(program, args).output().expect("slurm is there");
         output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
@@ -124,16 +126,18 @@ fn a_site_loses_no_job_while_its_batch_controller_is_killed() {
     let begin = Instant::now();
     site.ask(command("sbatch", &[&format!("--array=0-{}", jobs - 1), &job]));
     site.bed.wait_within(site_timeout(), "some jobs to end", |_| site.files("out") > 5);
-    // It does so every five seconds: of a controller that dies before, nobody knows the jobs.
+    // Slurm saves its jobs every five seconds, and forgets them if the controller dies earlier.
     site.bed.wait("slurm to have saved the jobs", |_| {
         let saved = fs::read(site.state().join("slurm/state/job_state")).unwrap_or_default();
         String::from_utf8_lossy(&saved).contains("job.sh")
     });
     let element = ["munge", "controller", "node"].map(|id| format!("grid/computing-element/{id}"));
     let element: Vec<&str> = element.iter().map(String::as_str).collect();
-    // A job that was just being launched or just ending stays *running* in slurm's books, for minutes if need be, and is then
-    // queued again: it is late, and not lost. One that was launched since slurm last saved its state is launched again; if it
-    // still runs, slurm drains the node, and an operator resumes it.
+    // Slurm keeps a job that was just starting or ending as *running*, possibly for minutes, and then
+    // requeues it. That job is late but not lost.
+    //
+    // A job that started after Slurm last saved its state is started again. If it is still running, Slurm
+    // drains the node, and an operator has to resume it.
     let resume = || {
         if slurm("sinfo", &["-h", "-o", "%T"]).is_some_and(|states| states.contains("drain"))
             && let Some(node) = slurm("sinfo", &["-h", "-o", "nodename=%N"])
@@ -190,7 +194,7 @@ fn a_site_loses_no_job_while_its_batch_controller_is_killed() {
     site.bed.stop();
 }
 
-/// What hangs is found by its class: checks every 20, 40 and 60 seconds at the whole size.
+/// At full size, the health check classes are used, which check every 20, 40 and 60 seconds.
 #[test]
 fn a_hung_service_is_back_the_sooner_the_more_critical_it_is() {
     let classes = ["critical", "not_so_critical", "not_critical"];
@@ -219,16 +223,16 @@ fn a_hung_service_is_back_the_sooner_the_more_critical_it_is() {
     bed.stop();
 }
 
-/// An ACS of this size, imported from its database and played by the mini-ACS.
+/// The ACS of an antenna array, imported from its configuration database and simulated by the mini-ACS.
 pub struct Array {
     pub containers: usize,
-    /// What `woodward import` has made.
+    /// The tree file that `woodward import` generated.
     pub tree: PathBuf,
     home: PathBuf,
 }
 
 impl Array {
-    /// Everything of it lies in this directory.
+    /// Generates the database and the tree in `home`.
     pub fn new(home: &Path) -> Array {
         let (containers, components) = if whole() { (34, 1251) } else { (8, 300) };
         let at = |name: &str| home.join(name).display().to_string();
@@ -252,7 +256,7 @@ impl Array {
         let text = fs::read_to_string(&tree).expect("a tree");
         let mut text = text.replace("-/etc/acs/acs.env", &at("trees/array/acs.env"));
         if is_hidden_by_private_tmp(&repository("")) {
-            // Their programs are in this repository.
+            // The programs are in this repository, which a private `/tmp` would hide.
             let line = |line: &str| match line.split('=').next().map(str::trim) {
                 Some("private_tmp") => String::new(),
                 Some("harden") => format!("{line}\nprivate_tmp = false\n"),
@@ -264,12 +268,12 @@ impl Array {
         Array { containers, tree, home: home.to_owned() }
     }
 
-    /// Its variables, with what it writes in this directory.
+    /// Returns the tree's variables, which make it write into `data`.
     pub fn vars(&self, data: &Path) -> [(&str, String); 5] {
         let user = nix::unistd::User::from_uid(nix::unistd::getuid()).ok().flatten().expect("a user").name;
         [
             ("account", user),
-            // Twice the time that ACS gives its services.
+            // Double the timeouts that ACS gives its services.
             ("m", "4".to_owned()),
             ("acsdata", data.join("data").display().to_string()),
             ("tmp", data.join("tmp").display().to_string()),
@@ -278,7 +282,7 @@ impl Array {
     }
 }
 
-/// How many containers are logged in at the manager, in words for a shell.
+/// Returns a shell command that prints how many containers are logged in at the manager.
 pub fn logged_in() -> String {
     let control = repository("examples/mini-acs/miniacs.py");
     format!("ACS_INSTANCE=0 {} ctl containers 2>/dev/null | wc -l", control.display())
@@ -288,7 +292,7 @@ pub fn logged_in() -> String {
 fn an_array_comes_up_from_its_database_and_stands_the_loss_of_its_manager_and_its_naming_service() {
     let home = directory_outside_tmp();
     let array = Array::new(home.path());
-    // Containers have ports of their own only in instance 0 when they are so many.
+    // Only instance 0 has enough ports for this many containers.
     let mut bed = Bed::new();
     let vars = array.vars(home.path());
     let vars = vars.iter().flat_map(|(name, value)| ["--var".to_owned(), format!("{name}={value}")]);

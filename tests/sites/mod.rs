@@ -1,4 +1,4 @@
-//! The example sites with their real programs. These tests need root and `make needs`.
+//! Tests the example sites with their real programs. These tests need root and `make needs`.
 
 pub mod acs;
 pub mod acs_real;

@@ -1,5 +1,6 @@
-//! A running woodward in a directory of its own, with what a test needs to look at it. Every wait has a bound and says
-//! what it waited for; nothing outlives the bed.
+//! The main test harness: a running woodward in its own directory, with helpers to inspect it.
+//!
+//! Every wait has a timeout and reports what it waited for. No process outlives the harness.
 
 use crate::support::wait;
 use std::ffi::OsStr;
@@ -14,24 +15,24 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-/// The environment variable that every process of a bed inherits; its value is the bed's directory.
+/// The environment variable that marks every process of a [`Bed`]. Its value is the test directory.
 const MARK: &str = "WOODWARD_BED";
 
-/// The program as it was built with the tests: the one that can fail on purpose.
+/// The program that was built with the tests. Only this build supports the fault injection hooks.
 const CHECKED: &str = env!("CARGO_BIN_EXE_woodward");
 
-/// The built program, or another build of it: `PROGRAM_UNDER_TEST`.
+/// Returns the path of the program under test. `PROGRAM_UNDER_TEST` selects another build.
 pub fn program() -> PathBuf {
     std::env::var_os("PROGRAM_UNDER_TEST").map_or_else(|| PathBuf::from(CHECKED), PathBuf::from)
 }
 
-/// A file of this repository.
+/// Returns the absolute path of a file in this repository.
 pub fn repository(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
 }
 
-/// A port of 127.0.0.1 that stays free until it is used: the kernel gives no client one below 32768, and no test gets the
-/// same. Two runs of the tests on one machine begin at different places.
+/// Returns a port on 127.0.0.1 that stays free until it is used. It is below the ephemeral range, and no
+/// other test gets it. Concurrent test runs start at different ports.
 pub fn free_port() -> u16 {
     const FIRST: u16 = 20_000;
     const COUNT: u16 = 12_000;
@@ -41,7 +42,7 @@ pub fn free_port() -> u16 {
         let given = GIVEN.fetch_add(1, Ordering::Relaxed);
         assert!(given < COUNT, "no port is free");
         let port = FIRST + ((begin + u32::from(given)) % u32::from(COUNT)) as u16;
-        // Not tried with a socket: in a child of another test it would be in the way of whoever gets the port.
+        // Do not probe UDP with a socket. A child forked by another test could inherit it and block the port.
         let datagrams = fs::read_to_string("/proc/net/udp").unwrap_or_default();
         if is_port_free([127, 0, 0, 1], port) && !datagrams.contains(&format!(":{port:04X} ")) {
             return port;
@@ -49,16 +50,16 @@ pub fn free_port() -> u16 {
     }
 }
 
-/// Whether a port can be had. Nobody listens there for that: a child that another test has just forked may have the socket for
-/// a while, and whoever wants to listen then can.
+/// Returns whether a TCP port can be bound. The probe does not listen, so it does not block the port even if
+/// a child forked by another test inherits it.
 pub fn is_port_free(address: [u8; 4], port: u16) -> bool {
     let socket = tokio::net::TcpSocket::new_v4().expect("a socket can be made");
     socket.set_reuseaddr(true).expect("it can be set");
     socket.bind((address, port).into()).is_ok()
 }
 
-/// A program of this text. Another process writes it: what is open for writing here is open, too, in a child that another test is
-/// just starting, and cannot be executed as long as that is so.
+/// Creates an executable script. Another process writes it, because a child forked by another test could
+/// inherit a descriptor that is open for writing, and executing the file would then fail.
 pub fn write_program(file: &Path, text: &str) {
     let plain = file.with_extension("text");
     fs::write(&plain, text).expect("written");
@@ -66,19 +67,19 @@ pub fn write_program(file: &Path, text: &str) {
     assert!(made.expect("it starts").success());
 }
 
-/// One `woodward run` and its directory. Dropping it ends everything that it started.
+/// One `woodward run` and its directory. Dropping it kills everything that it started.
 pub struct Bed {
     dir: tempfile::TempDir,
     daemon: Option<Child>,
-    /// The daemon of a keeper that was killed, until it is known to be gone; 0: there is none.
+    /// The PID of the daemon of a killed keeper until it is known to have exited, or 0.
     former: AtomicI32,
     settings: Option<PathBuf>,
-    /// What only the program that was built with the tests obeys.
+    /// Environment variables that only the test build obeys.
     hooks: Vec<(&'static str, std::ffi::OsString)>,
 }
 
 impl Bed {
-    /// An empty directory; nothing runs yet.
+    /// Creates an empty test directory. Nothing runs yet.
     pub fn new() -> Bed {
         let dir = tempfile::Builder::new()
             .prefix("woodward-bed")
@@ -87,14 +88,14 @@ impl Bed {
         Bed { dir, daemon: None, former: AtomicI32::new(0), settings: None, hooks: Vec::new() }
     }
 
-    /// Runs a tree file of this text and waits until it is up.
+    /// Runs this tree and waits until it is up.
     pub fn up(tree: &str) -> Bed {
         let bed = Bed::started(tree);
         bed.wait_until_up();
         bed
     }
 
-    /// Runs a tree file of this text; returns when the daemon answers.
+    /// Runs this tree and waits until the daemon answers.
     pub fn started(tree: &str) -> Bed {
         let mut bed = Bed::new();
         let file = bed.write("tree.toml", tree);
@@ -103,7 +104,7 @@ impl Bed {
         bed
     }
 
-    /// Runs a tree file of this text with one more variable in the environment and waits until it is up.
+    /// Like [`Bed::up`], with one additional environment variable.
     pub fn up_with(tree: &str, name: &str, value: &str) -> Bed {
         let mut bed = Bed::new();
         let file = bed.write("tree.toml", tree);
@@ -112,28 +113,29 @@ impl Bed {
         bed
     }
 
-    /// From now on the daemon panics when it decides about this path, or about the `cluster`.
+    /// Makes daemons started from now on panic when they make a decision about this path, or about the
+    /// `cluster`.
     pub fn fail_at(&mut self, what: &str) {
-        // A trace would take longer than the panic may.
+        // Printing a backtrace would make the panic take too long.
         self.hooks.extend([("WOODWARD_DEBUG_PANIC", what.into()), ("RUST_BACKTRACE", "0".into())]);
     }
 
-    /// The wall clock goes ahead by the milliseconds in this file.
+    /// Makes woodward's wall clock run ahead by the number of milliseconds in this file.
     pub fn clock_by(&mut self, file: &Path) {
         self.hooks.push(("WOODWARD_TEST_WALL_CLOCK", file.into()));
     }
 
-    /// `woodward run ARGS` with socket and state in this directory; returns at once.
+    /// Starts `woodward run ARGS` with its socket and state in the test directory. Does not wait.
     pub fn run<A: AsRef<OsStr>>(&mut self, args: &[A]) {
         self.run_with(args, |command| command);
     }
 
-    /// The same as this user and the group of that number.
+    /// Like [`Bed::run`], with `user` as both the user ID and the group ID.
     pub fn run_as<A: AsRef<OsStr>>(&mut self, user: u32, args: &[A]) {
         self.run_with(args, |command| command.uid(user).gid(user));
     }
 
-    /// The same with the command changed before it is run.
+    /// Like [`Bed::run`], but `change` may modify the command first.
     pub fn run_with<A: AsRef<OsStr>>(&mut self, args: &[A], change: impl Fn(&mut Command) -> &mut Command) {
         let output = fs::OpenOptions::new()
             .create(true)
@@ -154,16 +156,17 @@ impl Bed {
             Some(command.stdout(output).stderr(errors).spawn().expect("the program can be started"));
     }
 
-    /// Writes the settings that hold in this bed; before, all are defaults.
+    /// Writes the settings file for this test. Without one, the defaults apply.
     pub fn settings(&mut self, text: &str) {
         self.settings = Some(self.write("woodward.toml", text));
     }
 
-    /// SIGKILL to the keeper, and `woodward run` forgotten: it can be run again.
+    /// Kills the keeper with SIGKILL and waits for it, so that `woodward run` can be started again.
     pub fn kill_keeper(&mut self) {
         kill(self.daemon(), libc::SIGKILL);
         self.wait_for_the_end();
-        // Looked for behind its end: it may have started another one just before. One with a parent here has its own keeper.
+        // Search only now, because the keeper may have started a new daemon just before it died. A daemon
+        // whose parent is in this test has its own keeper.
         let all = self.processes();
         let parent = |pid: i32| stat(pid).get(1).and_then(|parent| parent.parse().ok()).unwrap_or(0);
         let is_daemon = |pid: i32| command_line(pid).split(' ').nth(1) == Some("daemon");
@@ -171,9 +174,10 @@ impl Bed {
         *self.former.get_mut() = former.unwrap_or(0);
     }
 
-    /// The program with the environment of this bed.
+    /// Returns a command for the program, with this test's environment.
     pub fn command(&self) -> Command {
-        // Each comes from another login: what is taken over must not depend on it.
+        // Each command appears to come from a different login, because taking over services must not depend
+        // on that.
         static LOGINS: AtomicU32 = AtomicU32::new(0);
         let program = if self.hooks.is_empty() { program() } else { PathBuf::from(CHECKED) };
         let mut command = Command::new(program);
@@ -188,36 +192,36 @@ impl Bed {
         command
     }
 
-    /// The directory.
+    /// Returns the test directory.
     pub fn path(&self) -> &Path {
         self.dir.path()
     }
 
-    /// The control socket.
+    /// Returns the path of the control socket.
     pub fn socket(&self) -> PathBuf {
         self.path().join("sock")
     }
 
-    /// What the daemon and its services printed so far.
+    /// Returns everything that the daemon and its services have printed so far.
     pub fn output(&self) -> String {
         fs::read(self.path().join("output"))
             .map(|b| String::from_utf8_lossy(&b).into_owned())
             .unwrap_or_default()
     }
 
-    /// Writes a file in the directory.
+    /// Writes a file in the test directory and returns its path.
     pub fn write(&self, name: &str, text: &str) -> PathBuf {
         let path = self.path().join(name);
         fs::write(&path, text).expect("a file of the bed can be written");
         path
     }
 
-    /// A file of the directory, empty if it is not there.
+    /// Reads a file in the test directory. Returns an empty string if it does not exist.
     pub fn read(&self, name: &str) -> String {
         fs::read_to_string(self.path().join(name)).unwrap_or_default()
     }
 
-    /// The one file of this name somewhere below the directory.
+    /// Returns the path of the file with this name anywhere below the test directory.
     pub fn find(&self, name: &str) -> PathBuf {
         let mut open = vec![self.path().to_owned()];
         while let Some(directory) = open.pop() {
@@ -232,19 +236,19 @@ impl Bed {
         panic!("no {name} in {}", self.path().display())
     }
 
-    /// The main process of this service is a `sleep` that ends when it is killed.
+    /// Returns whether the service's main process has executed its final `sleep 1000`.
     pub fn last_sleeps(&self, path: &str) -> bool {
         self.row(path)["pid"].as_i64().is_some_and(|pid| command_line(pid as i32).starts_with("sleep 1000"))
     }
 
-    /// One client command and how it ended.
+    /// Runs a client command and returns its result.
     pub fn client(&self, args: &[&str]) -> Output {
         self.outlive_the_former_daemon();
         self.command().args(args).output().expect("the program can be started")
     }
 
-    /// The daemon of a killed keeper may still answer when `woodward run` has been started again: who asks then means the
-    /// next one, which begins when that one is gone.
+    /// Waits until the daemon of a killed keeper has exited. It may still answer after `woodward run` was
+    /// started again, but clients are meant to reach its successor.
     fn outlive_the_former_daemon(&self) {
         let former = self.former.load(Ordering::Relaxed);
         if former == 0 || self.daemon.is_none() {
@@ -257,7 +261,7 @@ impl Bed {
         self.former.store(0, Ordering::Relaxed);
     }
 
-    /// What a client command prints; it must succeed.
+    /// Runs a client command that must succeed, and returns its standard output.
     pub fn ask(&self, args: &[&str]) -> String {
         let out = self.client(args);
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -271,12 +275,12 @@ impl Bed {
         text(&out.stdout)
     }
 
-    /// `status --json`: supervisors and workers in start order.
+    /// Returns the rows of `status --json`, in start order.
     pub fn status(&self) -> Vec<Value> {
         serde_json::from_str(&self.ask(&["status", "--json"])).expect("status --json is a JSON array")
     }
 
-    /// One row of the status.
+    /// Returns the status row of a path.
     pub fn row(&self, path: &str) -> Value {
         self.status()
             .into_iter()
@@ -284,23 +288,23 @@ impl Bed {
             .unwrap_or_else(|| panic!("no {path} in the status"))
     }
 
-    /// `up`, `parked`, …
+    /// Returns the state of a path, such as `up` or `parked`.
     pub fn state(&self, path: &str) -> String {
         self.row(path)["state"].as_str().expect("a state is text").to_owned()
     }
 
-    /// The main process of a worker that runs.
+    /// Returns the PID of a running service's main process.
     pub fn pid(&self, path: &str) -> i32 {
         let row = self.row(path);
         row["pid"].as_i64().unwrap_or_else(|| panic!("{path} has no process: {row}")) as i32
     }
 
-    /// How often a worker was started.
+    /// Returns the current generation of a service.
     pub fn generation(&self, path: &str) -> u64 {
         self.row(path)["generation"].as_u64().expect("a generation is a number")
     }
 
-    /// The directory of the control group in which the main process of a service is.
+    /// Returns the directory of the cgroup that contains a service's main process.
     pub fn control_group(&self, path: &str) -> PathBuf {
         let pid = self.pid(path).to_string();
         let text = fs::read_to_string(format!("/proc/{pid}/cgroup")).expect("it runs");
@@ -313,22 +317,22 @@ impl Bed {
         found.expect("its directory")
     }
 
-    /// The daemon's first process, the keeper.
+    /// Returns the PID of `woodward run`, which is the keeper.
     pub fn daemon(&self) -> i32 {
         self.daemon.as_ref().expect("the daemon was started").id() as i32
     }
 
-    /// Waits until everything planned is up.
+    /// Waits until `woodward is-up` succeeds.
     pub fn wait_until_up(&self) {
         self.wait("everything to be up", |bed| bed.client(&["is-up"]).status.success());
     }
 
-    /// Waits until `condition` holds; fails with what it waited for and what the daemon said.
+    /// Waits until `condition` is true. On timeout, fails with `what`, the status and the daemon's output.
     pub fn wait(&self, what: &str, condition: impl Fn(&Bed) -> bool) {
         self.wait_within(wait::timeout(), what, condition);
     }
 
-    /// The same for what takes longer.
+    /// Like [`Bed::wait`], with a custom timeout.
     pub fn wait_within(&self, timeout: Duration, what: &str, condition: impl Fn(&Bed) -> bool) {
         let deadline = wait::Deadline::after(timeout);
         while !condition(self) {
@@ -339,7 +343,7 @@ impl Bed {
         }
     }
 
-    /// Waits for the daemon's own end.
+    /// Waits until `woodward run` exits, and returns its status.
     pub fn wait_for_the_end(&mut self) -> ExitStatus {
         let mut daemon = self.daemon.take().expect("the daemon was started");
         let deadline = wait::Deadline::normal();
@@ -355,7 +359,7 @@ impl Bed {
         }
     }
 
-    /// Ordered stop by SIGTERM: must exit 0 and leave nothing running.
+    /// Stops woodward with SIGTERM, and asserts that it exits with 0 and leaves nothing running.
     pub fn stop(mut self) {
         kill(self.daemon(), libc::SIGTERM);
         let status = self.wait_for_the_end();
@@ -363,7 +367,7 @@ impl Bed {
         assert_eq!(self.leftovers(), [] as [String; 0]);
     }
 
-    /// Every process that was started in this bed and still runs: number and command line.
+    /// Returns the PID and command line of every process of this test that is still running.
     pub fn leftovers(&self) -> Vec<String> {
         self.processes().into_iter().map(|pid| format!("{pid} {}", command_line(pid))).collect()
     }
@@ -402,18 +406,18 @@ impl Drop for Bed {
 }
 
 impl Bed {
-    /// Takes away the control groups of a woodward that was killed: thousands of them make the host slow, and another
-    /// directory may get the number by which they are called.
+    /// Removes the cgroups that a killed woodward left behind. Thousands of them slow the host down, and
+    /// another directory may get the inode number that they are named after.
     fn remove_groups(&self) {
         let Ok(state) = fs::metadata(self.path().join("state")) else { return };
         let ours = format!("*/woodward-{:x}-{:x}*", state.dev(), state.ino());
         let found = ["/sys/fs/cgroup", "-depth", "-type", "d", "-path", &ours, "-exec", "rmdir", "{}", "+"];
-        // What a process is still leaving stays.
+        // Cgroups that still contain an exiting process are left in place.
         let _ = Command::new("find").args(found).stderr(Stdio::null()).status();
     }
 }
 
-/// Sends a signal; a process that is gone already is fine.
+/// Sends a signal. It is not an error if the process has already exited.
 pub fn kill(pid: i32, signal: i32) {
     nix::sys::signal::kill(
         nix::unistd::Pid::from_raw(pid),
@@ -422,18 +426,18 @@ pub fn kill(pid: i32, signal: i32) {
     .ok();
 }
 
-/// Whether a process lives; a zombie does not, nor one that the kernel has begun to take away: its control group may count as
-/// empty before it is a zombie.
+/// Returns whether a process is alive. Zombies and exiting processes are not, because a cgroup may count as
+/// empty before its last process is a zombie.
 pub fn lives(pid: i32) -> bool {
     const PF_EXITING: u64 = 4;
     let stat = stat(pid);
     let number = |n: usize| stat.get(n).and_then(|field| field.parse::<u64>().ok()).unwrap_or(0);
     let ends = matches!(stat.first().map(String::as_str), Some("Z" | "X")) || number(6) & PF_EXITING != 0;
-    // Its other threads may still be at work.
+    // Its other threads may still be running.
     !stat.is_empty() && (!ends || number(17) > 1)
 }
 
-/// What `/proc/PID/stat` says behind the name; nothing: there is no such process.
+/// Returns the fields of `/proc/PID/stat` after the name, or none if the process does not exist.
 fn stat(pid: i32) -> Vec<String> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit(')').next().unwrap_or_default().split_whitespace().map(str::to_owned).collect()

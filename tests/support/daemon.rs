@@ -15,7 +15,7 @@ pub fn daemon_pid(bed: &Bed) -> Option<i32> {
             line.split(|b| *b == 0).nth(1) == Some(b"daemon")
         })
     };
-    // The kernel leaves some out when others end while it lists them.
+    // Try twice, because the kernel can skip children if others exit while it lists them.
     look().or_else(look)
 }
 

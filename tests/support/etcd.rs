@@ -1,5 +1,5 @@
-//! Real etcd on this machine's loopback: one member or several, at ports of their own, with data in memory. All of it ends with
-//! the fixture.
+//! A real etcd cluster on loopback, with one or more members, free ports and data in tmpfs. Dropping the
+//! fixture kills all members.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
@@ -9,11 +9,12 @@ use std::time::{Duration, Instant};
 use crate::support::bed::free_port;
 use crate::support::wait;
 
-/// For a question that is asked again, and for one that is not: to connect, and for the answer.
+/// The dial and command timeouts of `etcdctl`: short for requests that are retried, and long for those that
+/// are not.
 const SHORT: [&str; 2] = ["2s", "5s"];
 const LONG: [&str; 2] = ["60s", "60s"];
 
-/// A cluster of etcd.
+/// A running etcd cluster.
 pub struct Etcd {
     dir: tempfile::TempDir,
     members: Vec<Member>,
@@ -28,17 +29,18 @@ struct Member {
 }
 
 impl Etcd {
-    /// So many members that answer, with the timing of the preset `fast`.
+    /// Starts a cluster of this size, with the timing of the `fast` preset, and waits until it answers.
     pub fn of(members: usize) -> Etcd {
         Etcd::with(members, "http", &[])
     }
 
-    /// The same with more flags for each; `{dir}` in one is a directory of the fixture's own, made by `prepare`.
+    /// Like [`Etcd::with_members`], with a URL scheme and additional flags. `{dir}` in a flag stands for the
+    /// fixture's directory.
     pub fn with(members: usize, scheme: &'static str, flags: &[&str]) -> Etcd {
         Etcd::prepared(members, scheme, flags, |_| {})
     }
 
-    /// The same after `prepare` has written what the flags name.
+    /// Like [`Etcd::with_flags`], but first calls `prepare` to write the files that the flags refer to.
     pub fn prepared(members: usize, scheme: &'static str, flags: &[&str], prepare: impl Fn(&Path)) -> Etcd {
         let memory = Path::new("/dev/shm");
         let place = if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() };
@@ -61,22 +63,22 @@ impl Etcd {
         etcd
     }
 
-    /// What [`Etcd::prepared`] has written.
+    /// Returns the path of a file in the fixture's directory.
     pub fn file(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    /// Addresses of all members.
+    /// Returns the client URLs of all members.
     pub fn urls(&self) -> Vec<String> {
         (0..self.members.len()).map(|at| self.url(at)).collect()
     }
 
-    /// Address of one.
+    /// Returns the client URL of one member.
     pub fn url(&self, at: usize) -> String {
         format!("{}://127.0.0.1:{}", self.scheme, self.members[at].client)
     }
 
-    /// Starts a member; it goes on with the data it has.
+    /// Starts a member with its existing data.
     pub fn start(&mut self, at: usize) {
         let peer = |member: &Member| format!("http://127.0.0.1:{}", member.peer);
         let all: Vec<String> =
@@ -107,7 +109,7 @@ impl Etcd {
         self.members[at].process = Some(process);
     }
 
-    /// Waits until a member takes part.
+    /// Waits until a member is healthy.
     pub fn wait_for(&self, at: usize) {
         let url = self.url(at);
         let begun = Instant::now();
@@ -120,7 +122,7 @@ impl Etcd {
         }
     }
 
-    /// SIGKILL.
+    /// Kills a member with SIGKILL.
     pub fn kill(&mut self, at: usize) {
         if let Some(mut process) = self.members[at].process.take() {
             let _ = process.kill();
@@ -128,8 +130,8 @@ impl Etcd {
         }
     }
 
-    /// A member dies with all it has, and comes back as it was when `backup` was saved, with `etcdctl snapshot restore`. By another
-    /// `token` than before it is another cluster.
+    /// Kills a member, deletes its data, and restarts it from `backup` with `etcdctl snapshot restore`. A
+    /// different `token` makes it a new cluster.
     pub fn restore(&mut self, at: usize, backup: &Path, token: Option<&str>) {
         self.kill(at);
         let data = self.dir.path().join(format!("m{at}"));
@@ -151,12 +153,12 @@ impl Etcd {
         self.wait_for(at);
     }
 
-    /// SIGSTOP: its connections stay open and say nothing.
+    /// Pauses a member with SIGSTOP. Its connections stay open but get no responses.
     pub fn freeze(&self, at: usize) {
         self.signal(at, libc::SIGSTOP);
     }
 
-    /// SIGCONT.
+    /// Resumes a member with SIGCONT.
     pub fn thaw(&self, at: usize) {
         self.signal(at, libc::SIGCONT);
     }
@@ -168,7 +170,7 @@ impl Etcd {
         nix::sys::signal::kill(pid, signal).expect("a child can be signalled");
     }
 
-    /// Which member leads; asked of those that run.
+    /// Waits until one of the running members is the leader, and returns its index.
     pub fn leader(&self) -> usize {
         let begun = Instant::now();
         loop {
@@ -186,7 +188,7 @@ impl Etcd {
         }
     }
 
-    /// What `etcdctl ARGS` says, asked of all members; it must succeed.
+    /// Runs `etcdctl ARGS` against all members. It must succeed, and its output is returned.
     pub fn ctl(&self, args: &[&str]) -> String {
         let urls = self.urls();
         let output = self.etcdctl(&urls.iter().map(String::as_str).collect::<Vec<_>>(), LONG, args);
@@ -195,7 +197,7 @@ impl Etcd {
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
-    /// Writes until there is no room left.
+    /// Writes until the storage quota is exceeded.
     pub fn fill(&self) {
         let (much, begun) = ("x".repeat(100_000), Instant::now());
         loop {
@@ -208,7 +210,7 @@ impl Etcd {
         }
     }
 
-    /// `etcdctl ARGS`, whatever it says.
+    /// Runs `etcdctl ARGS` with short timeouts, and returns the result even if it fails.
     pub fn asked(&self, urls: &[&str], args: &[&str]) -> Output {
         self.etcdctl(urls, SHORT, args)
     }

@@ -1,4 +1,4 @@
-//! The page in headless Chromium: `tests/beds/web/try.js` does what a person does.
+//! Tests the page in headless Chromium, with the scenarios in `tests/beds/web/try.js`.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -31,7 +31,7 @@ fn a_click_restarts_a_child_and_the_page_sees_it_happen() {
     bed.stop();
 }
 
-/// A proxy that has the console at `console` under `/trees/`; gives its own address.
+/// Starts a proxy that serves the console under `/trees/`, and returns the proxy's address.
 fn under_a_path(console: String) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let own = listener.local_addr().expect("it has an address").to_string();
@@ -44,7 +44,7 @@ fn under_a_path(console: String) -> String {
     own
 }
 
-/// One request; what is not under the path gets no answer.
+/// Forwards one request. Requests outside the prefix get no response.
 fn pass_on(mut browser: TcpStream, console: &str) -> io::Result<()> {
     let mut request = BufReader::new(browser.try_clone()?);
     let mut line = String::new();
@@ -202,7 +202,7 @@ fn a_daemon_that_hangs_is_named_while_the_trees_of_others_are_shown() {
 
 #[test]
 fn a_thousand_services_are_folded_and_each_is_found_by_its_name() {
-    // Nobody starts them: it is the page that is tried here.
+    // The services are not started, because only the page is tested here.
     let bed = Bed::up(
         "id = \"t\"\nstrategy = \"one_for_one\"\n[[child]]\nid = \"w${n}\"\neach.n = 1000\nautostart = false\ncommand = [\"sleep\", \"1000\"]\n",
     );
@@ -212,14 +212,14 @@ fn a_thousand_services_are_folded_and_each_is_found_by_its_name() {
     bed.stop();
 }
 
-/// What a node knows of its cluster; null while it knows nothing.
+/// Returns a node's cluster status, or null while it has none.
 fn sheet(bed: &Bed) -> serde_json::Value {
     serde_json::from_slice(&bed.client(&["cluster", "status", "--json"]).stdout).unwrap_or_default()
 }
 
 #[test]
 fn a_group_is_moved_by_a_click() {
-    // With a right to run that a busy machine does not let pass.
+    // The lease is long enough not to expire on a busy machine.
     let tree = "id = \"g\"\n[failover]\nnodes = [\"one\", \"two\"]\n\
                 timing = { beat = \"500ms\", hold = \"15s\", wait = \"18s\" }\n\
                 [[child]]\nid = \"a\"\ncommand = [\"sleep\", \"1000\"]\n";

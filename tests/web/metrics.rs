@@ -1,4 +1,4 @@
-//! Metrics of real services, and a real Prometheus that watches them with the rules of `examples/monitoring`.
+//! Tests the metrics of real services, and a real Prometheus with the rules in `examples/monitoring`.
 
 use std::io::{Read, Write};
 use std::process::{Child, Command, Output, Stdio};
@@ -22,7 +22,7 @@ id      = "second"
 command = ["sleep", "1000"]
 "#;
 
-/// The value of a sample, as it is written before it.
+/// Returns the value of the sample with this name and these labels.
 fn value(text: &str, sample: &str) -> Option<f64> {
     text.lines().find_map(|line| line.strip_prefix(sample)?.strip_prefix(' ')?.parse().ok())
 }
@@ -45,7 +45,7 @@ fn a_restart_is_counted_by_its_reason_and_so_are_those_that_go_along() {
     assert_eq!(restarts("t/second", "sibling"), Some(1.0), "{text}");
     assert_eq!(restarts("t/second", "manual"), Some(1.0), "{text}");
     assert_eq!(restarts("t/first", "manual"), None, "{text}");
-    // What has just been executed has hardly any.
+    // A process that has just been executed uses hardly any memory.
     bed.wait("its memory", |bed| {
         let memory =
             value(&bed.ask(&["metrics"]), "woodward_child_memory_bytes{tree=\"t\",path=\"t/first\"}");
@@ -78,7 +78,7 @@ fn the_rules_of_the_example_raise_the_alarms_they_are_meant_for() {
     }
 }
 
-/// Prometheus, watching one console every second.
+/// A Prometheus server that scrapes one console every second.
 struct Prometheus {
     process: Child,
     address: String,
@@ -95,7 +95,7 @@ impl Prometheus {
             console.address()
         );
         let config = bed.write("prometheus.yml", &config);
-        // It does not say which port it took if it may choose.
+        // Choose the port here, because Prometheus does not report one that it picks itself.
         let address = format!("127.0.0.1:{}", free_port());
         let process = Command::new("prometheus")
             .arg(format!("--config.file={}", config.display()))
@@ -107,12 +107,12 @@ impl Prometheus {
         Prometheus { process, address }
     }
 
-    /// The value of the first series that an expression gives.
+    /// Returns the value of the first series that a query returns.
     fn value(&self, expression: &str) -> Option<f64> {
         let query = woodward::control::client::encode(expression);
         let answer = fetch(&self.address, &format!("GET /api/v1/query?query={query}"), &[], "")?;
         if answer.status == 503 {
-            // It is starting.
+            // Prometheus is still starting.
             return None;
         }
         let found: Value = answer.json();
@@ -138,7 +138,7 @@ fn prometheus_watches_an_acs_through_three_kills_and_raises_the_alarm_of_the_thi
     bed.wait("the first scrape", |_| up() == Some(14.0));
     acs.restarted_by_kill_of("acs/naming");
     acs.restarted_by_kill_of("acs/logging/channel");
-    // What no retry can help with: it is parked at once.
+    // Retrying cannot fix this exit code, so the container is parked at once.
     let parked = "acs/containers/ScheduleContainer";
     acs.ctl(&["fault", "ScheduleContainer", "exit", "43"]).expect("it takes a fault");
     bed.wait("it to be parked", |bed| bed.state(parked) == "parked");
@@ -153,7 +153,7 @@ fn prometheus_watches_an_acs_through_three_kills_and_raises_the_alarm_of_the_thi
     let alarm = format!("ALERTS{{alertname=\"WoodwardParked\",alertstate=\"firing\",path=\"{parked}\"}}");
     bed.wait("the alarm", |_| prometheus.value(&alarm) == Some(1.0));
     bed.wait("nobody else to be down", |_| up() == Some(13.0));
-    // What the dashboard asks is understood.
+    // Check that Prometheus accepts every query in the dashboard.
     let dashboard = repository("examples/monitoring/dashboard.json");
     let dashboard = std::fs::read_to_string(dashboard).expect("the dashboard is there");
     let dashboard: Value = serde_json::from_str(&dashboard).expect("the dashboard is JSON");

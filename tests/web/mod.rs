@@ -1,4 +1,4 @@
-//! The web console: who is let in and may do what, as a browser or a script asks; and its page, in a browser.
+//! Tests the web console: authentication and roles over HTTP, and the page in a browser.
 
 mod browser;
 mod metrics;
@@ -27,12 +27,12 @@ id      = "b"
 command = ["sleep", "1000"]
 "#;
 
-/// A console of the daemon of a bed; it ends with it.
+/// A running web console for the daemon of a test. Dropping it kills the process.
 pub struct Console {
     process: Child,
-    /// What it printed when it was ready.
+    /// The link that the console printed at startup.
     link: String,
-    /// For what it may say later.
+    /// Keeps the pipe open, in case the console prints more.
     _output: BufReader<ChildStdout>,
 }
 
@@ -52,19 +52,19 @@ impl Console {
         Console { process, link: link.trim().to_owned(), _output: output }
     }
 
-    /// One of both daemons; it runs with the settings of the first bed.
+    /// Starts a console for both daemons, with the settings of the first.
     fn of_all(bed: &mut Bed, other: &Bed) -> Console {
         side_by_side(bed, other);
         Console::start_with(bed, &[], |command| command.env_remove("WOODWARD_SOCKET"))
     }
 
-    /// `HOST:PORT`.
+    /// Returns the console's `HOST:PORT`.
     pub fn address(&self) -> &str {
         let rest = self.link.split("//").nth(1).expect("a link has an address");
         rest.split('/').next().expect("a split has a first part")
     }
 
-    /// What proves oneself by the printed link.
+    /// Returns the `Authorization` header with the key from the printed link.
     pub fn key(&self) -> String {
         format!("Authorization: Bearer {}", self.link.rsplit('=').next().expect("a key"))
     }
@@ -77,7 +77,7 @@ impl Console {
         self.ask(request, headers, "").status
     }
 
-    /// Logs in as the page does; gives the headers that a page of that session sends.
+    /// Logs in as the page does, and returns the cookie and token headers of the session.
     fn log_in(&self, body: &str) -> [String; 2] {
         let json = "Content-Type: application/json";
         let answer = self.ask("POST /login", &[json], body);
@@ -91,7 +91,8 @@ impl Console {
     }
 }
 
-/// One request with these headers; `Host` is right unless it is among them. `None`: nobody answers.
+/// Sends one HTTP request. A correct `Host` header is added unless `headers` has one. Returns `None` if there
+/// is no response.
 pub fn fetch(address: &str, request: &str, headers: &[&str], body: &str) -> Option<Answer> {
     let mut stream = TcpStream::connect(address).ok()?;
     let mut head = format!("{request} HTTP/1.1\r\nConnection: close\r\nContent-Length: {}\r\n", body.len());
@@ -117,7 +118,7 @@ impl Drop for Console {
 
 pub struct Answer {
     pub status: u16,
-    /// In small letters.
+    /// The status line and headers, in lowercase.
     head: String,
     body: String,
 }
@@ -128,7 +129,7 @@ impl Answer {
         self.head.lines().find_map(|line| line.strip_prefix(&prefix)).unwrap_or_else(|| panic!("no {name}"))
     }
 
-    /// The body, whether it came in chunks or not.
+    /// Parses the body as JSON, even if it was sent with chunked encoding.
     pub fn json(&self) -> Value {
         let from = self.body.find(['{', '[']).unwrap_or(0);
         let to = self.body.rfind(['}', ']']).map_or(self.body.len(), |at| at + 1);
@@ -136,7 +137,8 @@ impl Answer {
     }
 }
 
-/// Accounts `ana` (operator), `vic` (viewer) and `carl` (admin, by a proxy only); the passwords are their names.
+/// Creates the accounts `ana` (operator), `vic` (viewer) and `carl` (admin, proxy only). The passwords equal
+/// the names. Returns the `web_accounts` setting.
 pub fn accounts(bed: &Bed) -> String {
     let file = format!("web_accounts={}", bed.path().join("accounts").display());
     for (name, role, more) in
@@ -152,7 +154,7 @@ pub fn accounts(bed: &Bed) -> String {
 }
 
 pub fn basic(name: &str) -> String {
-    // ana:ana, vic:vic
+    // These are `ana:ana`, `vic:vic` and `ana:vic` in Base64.
     let known = [("ana", "YW5hOmFuYQ=="), ("vic", "dmljOnZpYw=="), ("wrong", "YW5hOnZpYw==")];
     let (_, both) = known.iter().find(|(known, _)| *known == name).expect("it is known");
     format!("Authorization: Basic {both}")
@@ -194,7 +196,7 @@ fn a_role_does_what_it_may_and_the_record_says_who_it_was() {
     let facts = bed.ask(&["events", "--json", "t/b"]);
     assert!(facts.contains("\"ana through ") && facts.contains("lenses"), "{facts}");
     assert_eq!(console.status("POST /v1/apply", &[&operator]), 403);
-    // What the console does not pass on, nobody gets.
+    // Endpoints and parameters that the console does not forward are refused for every role.
     for request in ["POST /v1/shutdown", "GET /v1/settings", "POST /v1/restart?path=t/b&by=eve"] {
         assert!(matches!(console.status(request, &[&operator]), 400 | 404), "{request}");
     }
@@ -211,7 +213,7 @@ fn a_page_from_elsewhere_neither_reads_nor_steers() {
     let generation = bed.generation("t/b");
     let own = format!("Origin: http://{}", console.address());
     let refused: [(&str, &[&str], u16); 6] = [
-        // Its name points here.
+        // This simulates DNS rebinding.
         ("GET /v1/status", &[&cookie, "Host: elsewhere.example"], 421),
         ("GET /v1/status", &[&cookie, "Sec-Fetch-Site: cross-site"], 403),
         (restart, &[&cookie, &token, "Origin: http://elsewhere.example"], 403),
@@ -276,7 +278,7 @@ fn a_secret_of_an_environment_is_in_no_answer() {
         let names = answer.body.contains("environment.PASSWORD");
         assert!(names || request != "GET /changes", "{}", answer.body);
     }
-    // A fault is said with its place; in a terminal with the line too.
+    // An error is reported with its location, but without the source line that a terminal would show.
     bed.write("tree.toml", &changed.replace("{ PASSWORD", "{ 1 = 2, PASSWORD"));
     for request in ["GET /changes", "POST /v1/apply"] {
         let answer = console.ask(request, &[&console.key()], "");
@@ -287,7 +289,7 @@ fn a_secret_of_an_environment_is_in_no_answer() {
     bed.stop();
 }
 
-/// Who asks with the settings of the first bed, and names no socket, finds both daemons.
+/// Makes clients that use the settings of `bed`, and name no socket, find both daemons.
 fn side_by_side(bed: &mut Bed, other: &Bed) {
     let sockets = bed.path().join("sockets");
     std::fs::create_dir(&sockets).expect("a directory");
@@ -297,7 +299,7 @@ fn side_by_side(bed: &mut Bed, other: &Bed) {
     bed.settings(&format!("runtime_directory = \"{}\"\n", sockets.display()));
 }
 
-/// A tree with a child that says something.
+/// Returns a tree with one service that prints a line.
 fn talks(id: &str) -> String {
     format!(
         "id = \"{id}\"\n[[child]]\nid = \"a\"\ncommand = [\"sh\", \"-c\", \"echo up; exec sleep 1000\"]\n"
@@ -354,7 +356,7 @@ fn who_follows_several_daemons_first_reads_what_there_is_in_the_order_of_time() 
 #[test]
 fn what_is_asked_about_all_is_told_of_every_daemon_in_the_order_of_time() {
     let (mut bed, other) = (Bed::up(&talks("t")), Bed::up(&talks("u")));
-    // The first daemon has the older facts and the newest.
+    // The first daemon has both the oldest and the newest events.
     bed.ask(&["restart", "t/a"]);
     bed.wait("both to have said something", |bed| {
         [(bed, 2), (&other, 1)].iter().all(|(bed, lines)| bed.ask(&["logs"]).lines().count() == *lines)
@@ -458,9 +460,9 @@ fn with_a_certificate_it_speaks_https_also_after_it_was_renewed() {
     let saved = |file: &str| bed.write(&format!("{file}.saved"), &format!("\u{feff}{}", bed.read(file)));
     let (certificate, key) = (saved("cert"), saved("key"));
     let args = [format!("web_certificate={}", certificate.display()), format!("web_key={}", key.display())];
-    // An editor has put a byte order mark in front.
+    // The console also accepts files to which an editor has added a byte order mark.
     drop(Console::start(&bed, &["--set", &args[0], "--set", &args[1]]));
-    // It is renewed before its key.
+    // The certificate is replaced before its key.
     let renew = format!("cp cert old && {}", certify.replace("-keyout key", "-keyout new"));
     assert!(sh(&renew).status.success());
     speaks_by("old");

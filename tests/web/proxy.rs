@@ -22,8 +22,8 @@ fn blocks(language: &str) -> Vec<String> {
     blocks.filter_map(|block| block.strip_prefix(language)).map(str::to_owned).collect()
 }
 
-/// nginx with one block of the page, in front of a console with the settings of the page. Only ports, directories and the
-/// secret are replaced.
+/// nginx with one configuration block from the page, in front of a console with the page's settings. Only
+/// ports, directories and the secret are replaced.
 struct Proxy {
     nginx: Child,
     port: u16,

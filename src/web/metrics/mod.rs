@@ -1,10 +1,11 @@
-//! Metrics: what the daemons of this host say, in OpenMetrics.
+//! Exports the status of this host's daemons in the OpenMetrics format.
 //!
-//! Nothing is kept here: each time the daemons are asked anew ([`read`]), and what they say is written down ([`text`]).
-//! Labels are `tree` and `path`; a child that is no more has no series. Counters are the daemon's and begin anew with it.
+//! No state is kept here. For each scrape, the daemons are queried ([`read`]) and their responses are
+//! formatted ([`text`]). The labels are `tree` and `path`, and a removed child has no series. Counters belong
+//! to the daemon and reset when it restarts.
 //!
-//! A daemon of an earlier release or of the small build knows no `/v1/usage`, one in no cluster no `/v1/cluster`: those
-//! families are then missing.
+//! A daemon from an earlier release or of the small build has no `/v1/usage`, and one outside a cluster has
+//! no `/v1/cluster`. Those metric families are then omitted.
 
 mod write;
 
@@ -27,18 +28,18 @@ use crate::record::tally::Restarted;
 use crate::record::view::{Health, Kind, Row, State};
 use write::{Page, Type};
 
-/// What [`text`] is, for those who speak HTTP.
+/// The HTTP content type of the output of [`text`].
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// Half of what Prometheus waits for an answer, if it is told nothing else.
+/// How long to wait for a daemon. It is half of the default scrape timeout of Prometheus.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What the daemons of this host said.
+/// The responses of this host's daemons.
 #[derive(Clone, Debug, Default)]
 pub struct Told {
-    /// By those that did.
+    /// The data of each daemon that responded.
     pub all: Vec<DaemonAnswer>,
-    /// Why nothing is known of others, each in a line.
+    /// Why the other daemons did not respond, one line each.
     pub silent: Option<Problem>,
 }
 
@@ -50,7 +51,7 @@ impl Told {
     }
 }
 
-/// What one daemon said.
+/// The data that one daemon reported.
 #[derive(Clone, Debug)]
 pub struct DaemonAnswer {
     daemon: Daemon,
@@ -59,7 +60,7 @@ pub struct DaemonAnswer {
     cluster: Option<ClusterReport>,
 }
 
-/// Asks one daemon for all of it.
+/// Queries one daemon for all data that the metrics need.
 pub async fn read(endpoint: &Endpoint) -> Result<DaemonAnswer, Problem> {
     Ok(DaemonAnswer {
         daemon: endpoint.daemon.clone(),
@@ -69,7 +70,8 @@ pub async fn read(endpoint: &Endpoint) -> Result<DaemonAnswer, Problem> {
     })
 }
 
-/// Asks them all at once. One that has ended since it was found, or hangs, keeps nobody from hearing of the others.
+/// Queries all daemons concurrently. A daemon that hangs or has exited does not affect the results of the
+/// others.
 pub async fn read_all(Answers { endpoints, silent }: Answers) -> Told {
     let ask = |endpoint: Endpoint| async move {
         match timeout(TIMEOUT, read(&endpoint)).await {
@@ -89,7 +91,7 @@ pub async fn read_all(Answers { endpoints, silent }: Answers) -> Told {
     Told { all, silent: client::together(missing) }
 }
 
-/// What not every daemon has.
+/// Queries an endpoint that not every daemon supports.
 async fn optional<T: DeserializeOwned>(endpoint: &Endpoint, uri: &str) -> Result<Option<T>, Problem> {
     match client::ask(Method::GET, &endpoint.socket, uri).await {
         Ok(found) => Ok(Some(found)),
@@ -98,7 +100,7 @@ async fn optional<T: DeserializeOwned>(endpoint: &Endpoint, uri: &str) -> Result
     }
 }
 
-/// The page of metrics. None told: no daemon runs, which is a figure too.
+/// Formats the metrics. If no daemon responded, `woodward_up` is 0.
 pub fn text(told: &Told) -> String {
     text_with_absent(told, &Report::default())
 }
@@ -147,7 +149,7 @@ pub(crate) fn text_with_absent(Told { all, silent }: &Told, absent: &Report) -> 
     page.end()
 }
 
-/// The labels of a path, and one more if there is one.
+/// Returns the `tree` and `path` labels, followed by `more`.
 fn labels<'a>(path: &'a str, more: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
     let tree = path.split('/').next().unwrap_or(path);
     [("tree", tree), ("path", path)].into_iter().chain(more.iter().copied()).collect()
@@ -234,7 +236,8 @@ fn usage(page: &mut Page, all: &[DaemonAnswer]) {
     let children = || all.iter().flat_map(|told| &told.usage);
     page.family("woodward_restarts", Type::Counter, "Restarts since the daemon started, by reason.");
     for child in children() {
-        // A counter that begins with 1 has not grown, for those who compute with it: the usual reasons begin with 0.
+        // Report the common reasons from 0, because `increase()` misses a counter that first appears with the
+        // value 1.
         let usual = [Restarted::Exit, Restarted::Signal].map(|why| (why, 0));
         let all: BTreeMap<Restarted, u64> = usual.into_iter().chain(child.restarts.clone()).collect();
         for (why, times) in all {
@@ -262,7 +265,7 @@ fn usage(page: &mut Page, all: &[DaemonAnswer]) {
         child.used.as_ref()?.cpu_us.map(seconds)
     });
     family("woodward_child_cpu_limit", gauge, "CPU limit, in CPUs.", &|child| child.used.as_ref()?.cpu_max);
-    family("woodward_child_memory_bytes", gauge, "Memory.", &|child| child.used.as_ref()?.memory.map(bytes));
+    family("woodward_child_memory_bytes", gauge, "Memory used by a running service.", &|child| child.used.as_ref()?.memory.map(bytes));
     family("woodward_child_memory_limit_bytes", gauge, "Memory limit.", &|child| {
         child.used.as_ref()?.memory_max.map(bytes)
     });
@@ -285,7 +288,8 @@ fn usage(page: &mut Page, all: &[DaemonAnswer]) {
     }
 }
 
-/// Every node of a cluster tells the same of it but for its own term; who has what is the register's word.
+/// Writes the cluster metrics. They come from the cluster state, so all nodes report the same values except
+/// for their own lease.
 fn cluster(page: &mut Page, all: &[DaemonAnswer]) {
     let Some(report) = all.iter().find_map(|told| told.cluster.as_ref()) else { return };
     let sheet = &report.sheet;

@@ -1,4 +1,4 @@
-//! What a scraper gets of a daemon that said this.
+//! Tests the metrics text for given daemon responses.
 
 use super::*;
 

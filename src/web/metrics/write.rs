@@ -1,8 +1,8 @@
-//! The text format of OpenMetrics 1.0: families of samples, each with its type and help.
+//! Writes the OpenMetrics 1.0 text format: families of samples, each with its type and help text.
 
 use std::fmt::Write;
 
-/// Types of families that occur here.
+/// The types of metric families that woodward uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Type {
     Gauge,
@@ -11,7 +11,7 @@ pub(super) enum Type {
 }
 
 impl Type {
-    /// What the names of its samples end with.
+    /// Returns the suffix of the sample names for this type.
     pub(super) fn suffix(self) -> &'static str {
         match self {
             Type::Gauge => "",
@@ -21,7 +21,7 @@ impl Type {
     }
 }
 
-/// A page as it grows. A family without samples is left out.
+/// Builds the metrics text. A family without samples is omitted.
 #[derive(Debug, Default)]
 pub(super) struct Page {
     text: String,
@@ -30,7 +30,7 @@ pub(super) struct Page {
 }
 
 impl Page {
-    /// What comes now belongs to this family.
+    /// Starts a metric family. The following samples belong to it.
     pub(super) fn family(&mut self, name: &'static str, kind: Type, about: &str) {
         let kind = match kind {
             Type::Gauge => "gauge",
@@ -39,14 +39,14 @@ impl Page {
         };
         self.name = name;
         self.head = format!("# TYPE {name} {kind}\n");
-        // A unit is the end of a name, and is said again.
+        // OpenMetrics declares the unit, which is the suffix of the name, on a line of its own.
         if let Some(unit) = ["seconds", "bytes"].into_iter().find(|unit| name.ends_with(unit)) {
             let _ = writeln!(self.head, "# UNIT {name} {unit}");
         }
         let _ = writeln!(self.head, "# HELP {name} {}", escaped(about));
     }
 
-    /// One sample of the family.
+    /// Writes one sample of the current family.
     pub(super) fn sample(&mut self, suffix: &str, labels: &[(&str, &str)], value: f64) {
         self.text.push_str(&std::mem::take(&mut self.head));
         self.text.push_str(self.name);
@@ -59,13 +59,13 @@ impl Page {
         let _ = writeln!(self.text, " {value}");
     }
 
-    /// The whole of it.
+    /// Returns the finished text.
     pub(super) fn end(self) -> String {
         self.text + "# EOF\n"
     }
 }
 
-/// Text of users stays text.
+/// Escapes a label value or a help text.
 fn escaped(text: &str) -> String {
     text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }

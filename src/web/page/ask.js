@@ -1,4 +1,5 @@
-// The one dialog: what is going to happen, an optional reason, and then what does happen, step by step.
+// The modal dialog. It describes an action, asks for an optional reason, and then shows the progress step by
+// step.
 
 import { byId, el, put } from "./dom.js";
 import { change, Refused } from "./server.js";
@@ -10,7 +11,7 @@ import { clock, leaf, plain } from "./words.js";
 const dialog = () => /** @type {HTMLDialogElement} */ (byId("dialog"));
 
 /**
- * Opens the dialog with this in it.
+ * Opens the dialog with this title and content.
  *
  * @param {string} title
  * @param {...Node} body
@@ -21,17 +22,15 @@ function show(title, ...body) {
   dialog().showModal();
 }
 
-/**
- * A problem and its remedy.
- *
- * @param {Problem} problem
- */
+/** Renders an error message and its hint. @param {Problem} problem */
 export function problemText(problem) {
   return el("div", { class: "problem", role: "alert" }, el("p", {}, problem.error),
     problem.hint && el("p", { class: "hint" }, problem.hint));
 }
 
 /**
+ * Converts an exception into a problem that can be displayed.
+ *
  * @param {unknown} error
  * @returns {Problem}
  */
@@ -40,11 +39,12 @@ export function asProblem(error) {
 }
 
 /**
- * Asks for a reason, has it done, and shows how it goes. It closes by itself when all went well.
+ * Asks for confirmation and a reason, sends the command, and shows its progress. The dialog closes if the
+ * command succeeds. Text inputs in `fields` are only sent if they were changed.
  *
  * @param {{ title: string, verb: string, query: Record<string, string | boolean | undefined>, button: string,
- *   about?: (Node | string)[], fields?: { label: string, field: HTMLInputElement | HTMLSelectElement }[],
- *   text?: boolean, done?: () => void }} wish `fields`: of texts those that were changed are sent
+ * about?: (Node | string)[], fields?: { label: string, field: HTMLInputElement | HTMLSelectElement }[],
+ * text?: boolean, done?: () => void }} wish
  */
 function wish({ title, verb, query, button, about = [], fields = [], text = true, done }) {
   const reason = el("input", { name: "reason", autocomplete: "off", maxlength: 500, placeholder: "recorded in the event log" });
@@ -81,7 +81,7 @@ function wish({ title, verb, query, button, about = [], fields = [], text = true
     if (problem) {
       steps.after(problemText(problem));
     } else if (first.isConnected) {
-      // Closed before that, the dialog may be about something else by now.
+      // Close only this form's dialog. If the user closed it earlier, it may show something else by now.
       dialog().close();
     }
   };

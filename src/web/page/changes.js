@@ -1,4 +1,4 @@
-// What a changed tree file would do, and doing it.
+// The view that previews changes to the tree files and applies them.
 
 import { asProblem, ask, problemText } from "./ask.js";
 import { el, put } from "./dom.js";
@@ -14,7 +14,7 @@ import { get, may } from "./server.js";
 const EFFECTS = { now: "changes immediately", next_start: "changes at its next start", restart: "differs" };
 
 /**
- * Whether a key is the other one, or in its table.
+ * Returns whether `key` equals `table` or is inside that table.
  *
  * @param {string} key
  * @param {string} table
@@ -24,10 +24,10 @@ function isKeyOf(key, table) {
 }
 
 /**
- * What a key said, and what it says now.
+ * Renders the old and new value of a key.
  *
  * @param {Value} value
- * @param {string} under the key that stands above it
+ * @param {string} under the key in the heading above, which is not repeated
  */
 function otherwise(value, under) {
   return el("div", { class: "otherwise" }, value.key !== under && [el("code", {}, value.key), " "],
@@ -39,7 +39,7 @@ export function changes() {
   const body = el("div", {}, el("p", {}, "Reading the tree files …"));
   const element = el("article", { class: "changes", "aria-label": "Changes" }, el("h1", {}, "Changed tree files"), body);
 
-  /** @param {Fate} fate */
+  /** Renders what an apply would do to one child. @param {Fate} fate */
   function line(fate) {
     const values = fate.values ?? [];
     const isOf = (/** @type {{ key: string }} */ value, /** @type {string} */ key) => isKeyOf(value.key, key);
@@ -54,7 +54,7 @@ export function changes() {
       fate.with && ` with ${fate.with}`, keys.length > 0 && el("ul", {}, keys));
   }
 
-  /** @param {Change} one */
+  /** Renders the changes for the trees of one daemon. @param {Change} one */
   function tree(one) {
     const name = one.trees.join(", ");
     if (one.problem) {
@@ -81,6 +81,7 @@ export function changes() {
         : el("p", {}, "Applying changes requires the admin role."));
   }
 
+  // Loads the preview and redraws the view.
   async function look() {
     try {
       const all = /** @type {Change[]} */ (await get("/changes"));

@@ -1,4 +1,5 @@
-// One child or supervisor in full: why it is as it is, what it prints, how it fared, what it uses; and what can be done.
+// The detail view of one service or supervisor: its last incident, output, availability, resource usage and
+// commands.
 
 import { asProblem, ask, problemText } from "./ask.js";
 import { curves, share, strip } from "./curves.js";
@@ -16,12 +17,16 @@ import { clause, clock, isWithin, lasted, leaf, moment, plain, size } from "./wo
 /** @typedef {{ answer: string, facts: { after: number, who: string, text: string, fact: Fact }[], left_out: number,
  *   now: string | null, next: string | null }} Why */
 
-/** Lines of output that are kept on the page. */
+/** The number of output lines that the page keeps. */
 const LINES = 2000;
-/** Times that the strip can show: name and length in ms. @type {[string, number][]} */
+/**
+ * The periods that the availability bar can show, as a name and a length in ms.
+ *
+ * @type {[string, number][]}
+ */
 const SPANS = [["hour", 3_600_000], ["day", 86_400_000], ["week", 7 * 86_400_000], ["month", 30 * 86_400_000]];
 
-/** What a service may use, changed while it runs. */
+/** The resource limits that can be changed at run time, each with its key, label and example. */
 const LIMITS = [
   ["memory_max", "Memory limit", "2G"],
   ["memory_high", "Memory throttling threshold", "1G"],
@@ -31,7 +36,7 @@ const LIMITS = [
 ];
 
 /**
- * The reason that a person gave, where the text does not have it.
+ * Returns the operator's comment on a step, unless the step's text already contains it.
  *
  * @param {Why["facts"][0]} step
  */
@@ -41,6 +46,8 @@ function reasonOf(step) {
 }
 
 /**
+ * Creates the detail view for `path`.
+ *
  * @param {{ byPath: Map<string, Row>, ahead: number }} known
  * @param {string} path
  */
@@ -73,6 +80,8 @@ export function child(known, path) {
   const isDown = () => ["stopped", "parked", "done", "backoff"].includes(row()?.state ?? "stopped");
 
   /**
+   * Opens the confirmation dialog for a command.
+   *
    * @param {string} verb
    * @param {string} button
    * @param {object} [more]
@@ -100,6 +109,7 @@ export function child(known, path) {
     release: () => want("release", "Release"),
   };
 
+  // Opens the dialog for changing resource limits.
   function limit() {
     const set = new Map(shown?.settings);
     const fields = LIMITS.map(([key, label, example]) => {
@@ -112,7 +122,7 @@ export function child(known, path) {
     });
   }
 
-  /** @param {string} key */
+  /** Handles a keyboard shortcut, and returns whether it was one. @param {string} key */
   function wish(key) {
     if (!may("operator") || !row()) return false;
     if (key === "r") wishes.restart();
@@ -122,6 +132,7 @@ export function child(known, path) {
     return true;
   }
 
+  // Redraws the status line and the buttons.
   function now() {
     const own = row();
     if (!own) {
@@ -147,6 +158,7 @@ export function child(known, path) {
     ]));
   }
 
+  // Loads the details and the last incident.
   async function look() {
     if (ended) return;
     try {
@@ -164,7 +176,7 @@ export function child(known, path) {
     }
   }
 
-  /** @param {Why} reason */
+  /** Renders the response of `why`. @param {Why} reason */
   function explain(reason) {
     const first = reason.facts[0];
     const steps = reason.facts.map((step, at) => el("tr", {},
@@ -176,7 +188,7 @@ export function child(known, path) {
       reason.next && el("p", { class: "next" }, el("strong", {}, "Next: "), reason.next)));
   }
 
-  /** @param {Shown} found */
+  /** Renders the command, the settings and the last runs. @param {Shown} found */
   function tell(found) {
     const runs = found.runs.toReversed().map((run) => el("tr", {}, el("td", {}, moment(run.started)),
       el("td", {}, run.ended ? `ran for ${lasted(run.ended - run.started)}` : "running"), el("td", {}, run.how)));
@@ -188,6 +200,7 @@ export function child(known, path) {
       runs.length > 0 && el("table", { class: "runs" }, runs)));
   }
 
+  // Loads and renders the availability for the selected period.
   async function lookBack() {
     if (ended) return;
     const until = Date.now() + known.ahead;
@@ -195,7 +208,7 @@ export function child(known, path) {
     try {
       const found = /** @type {import("./curves.js").Stretch[]} */ (await get("/v1/stretches", { path, since }));
       const part = share(found);
-      // What nobody has recorded takes no room.
+      // Start the bar at the first recorded time.
       const begin = Math.max(since, found.find((one) => one.condition !== "absent")?.from ?? since);
       const downs = found.filter((one) => one.condition === "down").length;
       const often = downs === 0 ? "never down" : `${downs} ${downs === 1 ? "time" : "times"} down`;
@@ -226,7 +239,7 @@ export function child(known, path) {
     rows: now,
     key: wish,
     end: () => (ended = true),
-    /** Something may have happened unseen. */
+    /** Reloads the data, because events may have been missed. */
     anew() {
       soon();
       later();
@@ -241,12 +254,13 @@ export function child(known, path) {
     samples: (some) => use.add(some),
     /** @param {Line[]} some */
     lines(some) {
-      // Whoever has scrolled up reads there.
+      // Scroll to new output only if the user has not scrolled up.
       const follows = output.scrollTop + output.clientHeight >= output.scrollHeight - 20;
       const seen = new Map([...output.children].map((one) => [one.getAttribute("data-id"), one]));
       const all = some.filter((line) => line.text !== undefined)
         .map((line) => ({ id: `${line.path} ${line.stream ?? ""} ${line.generation} ${line.seq}`, line, text: plain(line.text) }));
-      // Lines may be numbered anew, after a reboot at the latest: then those that are here are no earlier copies.
+      // Line numbers can start over, for example after a reboot. The displayed lines are then not duplicates
+      // of the new ones.
       if (all.some(({ id, text }) => !text.startsWith(seen.get(id)?.lastChild?.textContent ?? ""))) {
         for (const one of output.children) one.removeAttribute("data-id");
         seen.clear();
@@ -254,7 +268,7 @@ export function child(known, path) {
       for (const { id, line, text } of all) {
         const last = seen.get(id)?.lastChild;
         if (last) {
-          // It may have had no end yet.
+          // The line may have been unfinished before.
           if (last.textContent !== text) last.textContent = text;
           continue;
         }

@@ -1,4 +1,4 @@
-// The cluster: who has what, until when, and what would become of it.
+// The cluster view: which node runs each failover group, the lease, and what would happen if a node failed.
 
 import { asProblem, ask, problemText } from "./ask.js";
 import { el, put, redraw } from "./dom.js";
@@ -17,7 +17,7 @@ import { lasted, moment } from "./words.js";
  *   nodes: Member[], groups: Group[] }} Sheet */
 /** @typedef {{ group: string, from: string, to: string | null, why: string | null, predicted: number | null }} Foretold */
 
-/** Deadlines run: what is shown is never older. */
+/** The refresh interval in ms. The view shows running deadlines, so it is polled. */
 const AGAIN = 2000;
 
 export function cluster() {
@@ -26,6 +26,8 @@ export function cluster() {
   const element = el("article", { class: "cluster", "aria-label": "Cluster" }, body);
 
   /**
+   * Opens the confirmation dialog for a cluster command.
+   *
    * @param {string} title
    * @param {string} verb
    * @param {Record<string, string | boolean | undefined>} query
@@ -34,7 +36,7 @@ export function cluster() {
   const want = (title, verb, query, more = {}) =>
     ask.wish({ title, verb: `cluster/${verb}`, query, button: title.split(" ")[0], done: look, ...more });
 
-  /** @param {string} node */
+  /** Shows where the failover groups would move if `node` failed. @param {string} node */
   async function whatIf(node) {
     try {
       const all = /** @type {Foretold[]} */ (await get("/v1/cluster/foresee", { dead: node }));
@@ -95,6 +97,7 @@ export function cluster() {
         { on: !sheet.maintenance }), sheet.maintenance ? "End maintenance …" : "Begin maintenance …")));
   }
 
+  // Loads the cluster status, and redraws the view if it has changed.
   async function look() {
     try {
       const sheet = /** @type {Sheet} */ (await get("/v1/cluster"));

@@ -1,4 +1,4 @@
-// Pictures without a library: a strip of time and small curves.
+// Charts drawn without a library: the availability bar and small line charts.
 
 import { el, put, svg } from "./dom.js";
 import { lasted, moment, size } from "./words.js";
@@ -6,17 +6,20 @@ import { lasted, moment, size } from "./words.js";
 /** @typedef {import("./server.js").Sample} Sample */
 /** @typedef {{ from: number, until: number, condition: string, path: string, text: string }} Stretch */
 
-/** A curve shows the last hour, as far as it is known, ms. */
+/** The longest period that a chart shows, in ms. */
 const SHOWN = 3_600_000;
-/** And at least so much, ms. */
+/** The shortest period that a chart shows, in ms. */
 const LEAST = 120_000;
-/** The page gets samples more often than a curve has room for: those before the last are further apart, ms. */
+/**
+ * Samples arrive more often than a chart can show them, so all but the newest are thinned out to this spacing
+ * in ms.
+ */
 const APART = 10_000;
 const WIDTH = 300;
 const HEIGHT = 48;
 
 /**
- * From when to when something was up, and why not.
+ * Draws the availability bar, which shows when a child was up and why it was down.
  *
  * @param {Stretch[]} stretches
  * @param {number} since
@@ -29,7 +32,7 @@ export function strip(stretches, since, until) {
     const from = Math.max(one.from, since);
     const how = `${one.condition}${one.text ? `: ${one.path} ${one.text}` : ""}`;
     const title = `${moment(from)}, for ${lasted(one.until - from)}: ${how}`;
-    // Two seconds in a day would be less than a pixel, and are what is looked for.
+    // Give outages a minimum width, because two seconds in a day would be less than a pixel.
     const width = Math.max(at(one.until) - at(from), one.condition === "up" ? 0 : 3);
     return svg("rect", { x: at(from), y: 0, width, height: 20, class: `is-${one.condition}` }, svg("title", {}, title));
   });
@@ -39,11 +42,7 @@ export function strip(stretches, since, until) {
     up, others);
 }
 
-/**
- * The share of the time that it was up, of what counts; `null`: nothing does.
- *
- * @param {Stretch[]} stretches
- */
+/** Returns up ÷ (up + down), or `null` if both are zero. @param {Stretch[]} stretches */
 export function share(stretches) {
   const sum = (/** @type {string} */ condition) =>
     stretches.filter((one) => one.condition === condition).reduce((all, one) => all + one.until - one.from, 0);
@@ -51,7 +50,7 @@ export function share(stretches) {
   return counted > 0 ? sum("up") / counted : null;
 }
 
-/** Processor, memory and pressure of one child, from its samples. */
+/** Creates the CPU, memory and pressure charts of one child. */
 export function curves() {
   /** @type {Sample[]} */
   let samples = [];
@@ -60,7 +59,8 @@ export function curves() {
   const element = el("div", { class: "curves" });
 
   /**
-   * How fast a counter has grown since the sample before, per second; a new generation begins anew.
+   * Returns how fast a microsecond counter grew between samples, in seconds per second. Counters reset with
+   * each generation.
    *
    * @param {(sample: Sample) => number | null | undefined} counter
    */
@@ -75,6 +75,8 @@ export function curves() {
   }
 
   /**
+   * Draws one curve, scaled so that `top` is at the top of the chart.
+   *
    * @param {(number | null)[]} values
    * @param {number} top
    * @param {string} name
@@ -84,7 +86,7 @@ export function curves() {
     const wide = Math.max(LEAST, until - samples[0].at);
     const x = (/** @type {number} */ at) => WIDTH - ((until - at) / wide) * WIDTH;
     const y = (/** @type {number} */ value) => HEIGHT - 1 - (value / top) * (HEIGHT - 4);
-    // Where nothing is known the curve has a gap.
+    // Missing values leave a gap in the curve.
     let pen = "M";
     const steps = values.map((value, at) => {
       const step = value === null ? "" : `${pen}${x(samples[at].at).toFixed(1)} ${y(value).toFixed(1)}`;
@@ -95,6 +97,8 @@ export function curves() {
   }
 
   /**
+   * Draws one chart with its caption. `said` formats a value, and `least` is the minimum range of the axis.
+   *
    * @param {string} title
    * @param {{ name: string, values: (number | null)[] }[]} all
    * @param {(value: number) => string} said
@@ -119,7 +123,7 @@ export function curves() {
     const percent = (/** @type {number} */ value) => `${value > 0 && value < 0.1 ? (value * 100).toFixed(1) : Math.round(value * 100)} %`;
     const waited = (/** @type {"cpu_us" | "io_us" | "memory_us"} */ what) => rates((sample) => sample.pressure?.[what]);
     put(element,
-      figure("Processor", [{ name: "cpu", values: rates((sample) => sample.cpu_us) }], percent, 0.1, limits.cpu_max),
+      figure("CPU", [{ name: "cpu", values: rates((sample) => sample.cpu_us) }], percent, 0.1, limits.cpu_max),
       figure("Memory", [{ name: "memory", values: samples.map((sample) => sample.memory) }], size, 1 << 20, limits.memory_max),
       figure("Pressure", [
         { name: "cpu", values: waited("cpu_us") },

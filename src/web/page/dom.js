@@ -1,10 +1,11 @@
-// Elements made of text and other elements. Whatever a service, a file or a person has written becomes a text node: there
-// is no way from here to markup.
+// Helpers for building the DOM. All text from services, files and users becomes text nodes, so it can never
+// inject markup.
 
 /** @typedef {Node | string | number | null | undefined | false} Child */
 
 /**
- * Makes an element. `on…` is a listener, `true` an attribute without a value, `null` and `false` none; `aria-…` says both.
+ * Creates an HTML element. An `on…` attribute adds a listener, `true` gives an attribute without a value, and
+ * `null` or `false` omits it. `aria-…` attributes spell out `true` and `false`.
  *
  * @template {keyof HTMLElementTagNameMap} T
  * @param {T} tag
@@ -17,7 +18,7 @@ export function el(tag, attributes = {}, ...children) {
 }
 
 /**
- * The same for pictures.
+ * Like `el`, but creates an SVG element.
  *
  * @template {keyof SVGElementTagNameMap} T
  * @param {T} tag
@@ -49,6 +50,8 @@ function fill(element, attributes, children) {
 }
 
 /**
+ * Drops empty children and converts the others to nodes or strings.
+ *
  * @param {Child[]} children
  * @returns {(Node | string)[]}
  */
@@ -58,7 +61,7 @@ function shown(children) {
 }
 
 /**
- * Puts other children into an element.
+ * Replaces the children of an element.
  *
  * @param {Element} element
  * @param {...(Child | Child[])} children
@@ -68,7 +71,7 @@ export function put(element, ...children) {
 }
 
 /**
- * An element of the page that is always there.
+ * Returns a static element of the page by its ID.
  *
  * @param {string} id
  * @returns {HTMLElement}
@@ -80,7 +83,7 @@ export function byId(id) {
 }
 
 /**
- * Calls `run` soon, and once, however often it is asked for.
+ * Returns a function that schedules `run`. Calls made while it is scheduled are merged into one.
  *
  * @param {() => void} run
  * @param {number} [after] milliseconds
@@ -96,12 +99,12 @@ export function once(run, after = 0) {
   };
 }
 
-/** What is to be drawn as soon as nothing there is pressed. @type {WeakMap<Element, () => void>} */
+/** The redraws that are postponed until the mouse button is released. @type {WeakMap<Element, () => void>} */
 const waiting = new WeakMap();
 
 /**
- * Draws a part of the page anew; the button that had the focus has it again. One that is pressed stays until it is let go:
- * its click would be lost with it.
+ * Redraws a part of the page and restores the focus. While an element in it is pressed, the redraw is
+ * postponed, because the click would be lost.
  *
  * @param {Element} part
  * @param {() => void} draw

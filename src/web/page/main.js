@@ -1,5 +1,7 @@
-// The page: who is here, what is shown, and what goes where. The address says what is shown: `#/PATH` a child, `#?changes`,
-// `#?use`, `#?cluster`; so the browser's own keys go back and forth.
+// The entry point of the page: login, routing, and passing live updates to the views.
+//
+// The URL fragment selects the view, so that the browser's back and forward buttons work: `#/PATH` for a
+// child, `#?changes`, `#?use` or `#?cluster`.
 
 import { ask, problemText } from "./ask.js";
 import { changes } from "./changes.js";
@@ -16,24 +18,28 @@ import { lasted } from "./words.js";
 /** @typedef {{ daemons: Daemon[], rows: Row[], silent: import("./server.js").Problem | null, at: number }} State */
 
 /**
- * What a view is told; it shows itself in its element.
+ * A view: its element, and optional handlers for live updates.
  *
  * @typedef {{ element: HTMLElement, rows?: () => void, fact?: (fact: import("./server.js").Fact) => void,
  *   lines?: (lines: import("./server.js").Line[]) => void, samples?: (some: import("./server.js").Samples) => void,
  *   key?: (key: string) => boolean, anew?: () => void, end?: () => void }} View
  */
 
-/** What the daemons say, as far as it is known. */
+/** The latest state that the daemons have reported. */
 export const known = {
   /** @type {Daemon[]} */
   daemons: [],
-  /** In start order, supervisors before their children. @type {Row[]} */
+  /** All rows in start order, with supervisors before their children. @type {Row[]} */
   rows: [],
-  /** By path. @type {Map<string, Row>} */
+  /** The same rows by path. @type {Map<string, Row>} */
   byPath: new Map(),
-  /** Why another daemon says nothing of its trees. @type {import("./server.js").Problem | null} */
+  /**
+   * Why the trees of an unresponsive daemon are missing, if they are.
+   *
+   * @type {import("./server.js").Problem | null}
+   */
   silent: null,
-  /** By how much the daemon's clock is ahead of this one, ms. */
+  /** How far the daemon's clock is ahead of the browser's, in ms. */
   ahead: 0,
 };
 
@@ -45,17 +51,21 @@ let view = null;
 let shown = null;
 /** @type {() => void} */
 let stop = () => {};
-/** When the daemon was last there, if it is away now. @type {{ since: number, why: string, rows?: Row[] } | null} */
+/**
+ * Since when and why the daemon is unreachable, or `null` if it is reachable.
+ *
+ * @type {{ since: number, why: string, rows?: Row[] } | null}
+ */
 let away = null;
 
-/** What the address asks for. */
+/** Returns the view and path that the URL fragment selects. */
 function wanted() {
   const hash = decodeURIComponent(location.hash.slice(1));
   if (hash.startsWith("?")) return { view: hash.slice(1), path: "" };
   return { view: "", path: hash.replace(/^\/+/, "") };
 }
 
-/** Shows what the address asks for, and follows it. */
+/** Shows the view that the URL fragment selects, and subscribes to its updates. */
 function show() {
   const { view: name, path } = wanted();
   if (shown === `${name}?${path}`) return;
@@ -72,14 +82,10 @@ function show() {
   listen(path);
 }
 
-/**
- * Tells these daemons from those that follow them.
- *
- * @param {Daemon[]} daemons
- */
+/** Returns a key that changes whenever one of the daemons is replaced. @param {Daemon[]} daemons */
 const lives = (daemons) => daemons.map((daemon) => `${daemon.pid} ${daemon.started}`).join();
 
-/** @param {string} path */
+/** Subscribes to live updates, including the output and usage of `path`. @param {string} path */
 function listen(path) {
   stop();
   const end = follow(path, {
@@ -93,7 +99,7 @@ function listen(path) {
       away = null;
       banner();
       changed();
-      // The lines and samples of a daemon end with it, and begin with the next.
+      // The output and usage streams end with their daemon, so subscribe again.
       if (anew && path) listen(path);
       view?.anew?.();
       headline();
@@ -112,7 +118,7 @@ function listen(path) {
     away: (problem) => gone(inWords(problem), problem.rows),
     broken: (ended) => {
       gone("The web console is not responding. Retrying.");
-      // Refused: perhaps nobody is logged in any more.
+      // The server refused the stream, perhaps because the session has expired.
       if (ended) window.setTimeout(start, 1000);
     },
   });
@@ -128,14 +134,16 @@ const changed = once(() => {
 const inWords = (problem) => [problem.error, problem.hint].filter(Boolean).join(" — ");
 
 /**
+ * Notes that the daemon is unreachable, and schedules the banner.
+ *
  * @param {string} why
- * @param {Row[]} [rows] what the console knows of the trees without their daemon
+ * @param {Row[]} [rows] what the console knows about the trees without their daemon
  */
 function gone(why, rows) {
   away ??= { since: Date.now(), why };
   away.why = why;
   away.rows = rows;
-  // A daemon that is replaced is back before anybody could read this.
+  // Delay the banner, because a daemon that is only being replaced is back before it could be read.
   window.setTimeout(banner, 700);
 }
 
@@ -161,13 +169,14 @@ function banner() {
   }
 }
 
+// Hides the banner when the daemon is reachable again.
 function back() {
   if (!away) return;
   away = null;
   banner();
 }
 
-/** What the head says of this host, and which views there are. */
+/** Updates the host name and the navigation links in the header. */
 function headline() {
   const host = known.daemons[0]?.host ?? "woodward";
   put(byId("host"), host);
@@ -179,7 +188,7 @@ function headline() {
   count();
 }
 
-/** Says how many services a changed tree file would touch. */
+/** Updates the badge that counts the services affected by changed tree files. */
 async function count() {
   byId("to-changes").hidden = !may("operator");
   if (!may("operator") || document.hidden) return;
@@ -226,7 +235,9 @@ function logIn(problem) {
   name.focus();
 }
 
-/** Logs in by a printed link, if this is one; the key does not stay in the address. */
+/**
+ * Logs in with the key from the printed link, if the URL has one, and removes the key from the address bar.
+ */
 async function byLink() {
   const key = /^#key=([0-9a-f]+)$/.exec(location.hash)?.[1];
   if (!key) return;
@@ -241,7 +252,7 @@ async function start() {
     session = await begin();
   } catch (error) {
     if (error instanceof Refused && error.status === 403) {
-      // Another run of the console, with another link.
+      // The console was restarted and has printed a different link.
       stop();
       put(main, el("div", { class: "login" }, problemText(error.problem)));
     } else {
@@ -264,7 +275,7 @@ async function start() {
 const KEYS = [
   ["/", "find a service"],
   ["↑ ↓", "move through the services"],
-  ["→ ←", "unfold, fold"],
+  ["→ ←", "expand, collapse"],
   ["Enter", "show the selected service"],
   ["r s h", "restart, stop or start, hold or release the selected service"],
   ["Esc", "return to the list"],
@@ -272,7 +283,7 @@ const KEYS = [
 
 function help() {
   const rows = KEYS.map(([keys, what]) => el("tr", {}, el("th", {}, el("kbd", {}, keys)), el("td", {}, what)));
-  ask.show("Keys", el("table", { class: "keys" }, rows));
+  ask.show("Keyboard shortcuts", el("table", { class: "keys" }, rows));
 }
 
 document.addEventListener("keydown", (event) => {
@@ -298,7 +309,7 @@ byId("log-out").addEventListener("click", async () => {
   await send("/logout", null).catch(() => {});
   await start();
 });
-// A printed link that is opened where the page already is changes the address alone.
+// Opening the printed link in a tab that already shows the page only changes the fragment.
 window.addEventListener("hashchange", () => (location.hash.startsWith("#key=") ? void start() : show()));
 document.addEventListener("visibilitychange", () => !document.hidden && void count());
 window.setInterval(changed, 10_000);

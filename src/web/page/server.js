@@ -1,4 +1,4 @@
-// The console's server: questions, changes, and the stream of what is so.
+// The client for the console's HTTP API: queries, commands and the live stream.
 
 /**
  * @typedef {{ path: string, kind: string, state: string, pid: number | null, generation: number, restarts: number,
@@ -28,7 +28,7 @@
  *   | { what: "outcome", path: string, problem: Problem | null, lines: Line[] }} Step
  */
 
-/** An answer that is no success. */
+/** An error response from the server. */
 export class Refused extends Error {
   /**
    * @param {Problem} problem
@@ -44,7 +44,7 @@ export class Refused extends Error {
 /** @type {Session | null} */
 let session = null;
 
-/** Who is logged in; `null`: nobody. */
+/** Loads and returns the current session, or `null` if the user is not logged in. */
 export async function begin() {
   try {
     session = /** @type {Session} */ (await get("/session"));
@@ -55,7 +55,10 @@ export async function begin() {
   return session;
 }
 
-/** Whether the same person has another session now; the page of somebody else has to be loaded by them. */
+/**
+ * Reloads the session, and returns whether the same user now has a new one. A different user has to reload
+ * the page.
+ */
 async function isRenewed() {
   const before = session;
   const now = await begin().catch(() => null);
@@ -63,18 +66,14 @@ async function isRenewed() {
   return session?.token !== before?.token;
 }
 
-/**
- * Whether the person may do what takes this role.
- *
- * @param {"viewer" | "operator" | "admin"} role
- */
+/** Returns whether the user has at least this role. @param {"viewer" | "operator" | "admin"} role */
 export function may(role) {
   const roles = ["viewer", "operator", "admin"];
   return roles.indexOf(session?.role ?? "") >= roles.indexOf(role);
 }
 
 /**
- * Where an address of the console is: a proxy may have put all of them under a path.
+ * Returns the full URL of an endpoint. A proxy may serve the console under a path prefix.
  *
  * @param {string} address
  */
@@ -87,7 +86,7 @@ function here(address) {
  * @param {Record<string, string | number | boolean | null | undefined>} [query]
  */
 function url(address, query = {}) {
-  // A limit that is set to nothing is taken back.
+  // Empty `set.` parameters are kept, because they remove an override.
   const pairs = Object.entries(query)
     .filter(([name, value]) => value !== null && value !== undefined && (value !== "" || name.startsWith("set.")));
   const all = new URLSearchParams(pairs.map(([name, value]) => [name, String(value)])).toString();
@@ -95,6 +94,8 @@ function url(address, query = {}) {
 }
 
 /**
+ * Returns the response if it is successful, and throws `Refused` otherwise.
+ *
  * @param {Response} response
  * @returns {Promise<Response>}
  */
@@ -105,13 +106,13 @@ async function good(response) {
   try {
     problem = await response.json();
   } catch {
-    // Not from woodward: a proxy in between.
+    // The response is not JSON, so it comes from a proxy and not from woodward.
   }
   throw new Refused(problem, response.status);
 }
 
 /**
- * Asks a question.
+ * Sends a GET request and returns the parsed JSON.
  *
  * @param {string} address
  * @param {Record<string, string | number | boolean | null | undefined>} [query]
@@ -123,7 +124,7 @@ export async function get(address, query) {
 }
 
 /**
- * Logs in or out.
+ * Posts a login or logout request.
  *
  * @param {string} address
  * @param {unknown} body
@@ -134,7 +135,8 @@ export async function send(address, body) {
 }
 
 /**
- * Has something done. Its steps come as they happen; gives the problem there is in the end.
+ * Sends a command, and calls `told` with each step as it happens. Returns the final problem, or `null` on
+ * success.
  *
  * @param {string} verb
  * @param {Record<string, string | number | boolean | null | undefined>} query
@@ -145,7 +147,7 @@ export async function change(verb, query, told = () => {}) {
   const ask = () => fetch(url(`/v1/${verb}`, query),
     { method: "POST", headers: { "x-woodward-token": session?.token ?? "" } });
   let answer = await ask();
-  // A console that was started anew knows no token of before; who comes through a proxy is still logged in.
+  // After a restart of the console, the old token is invalid, but a user behind a proxy is still logged in.
   if (answer.status === 403 && await isRenewed()) answer = await ask();
   const response = await good(answer);
   const reader = response.body?.pipeThrough(new TextDecoderStream()).getReader();
@@ -166,12 +168,13 @@ export async function change(verb, query, told = () => {}) {
 }
 
 /**
- * Follows what is so, with one child in full. Browsers open it again when it breaks; a hidden page needs none, and browsers
- * keep few connections to one host.
+ * Subscribes to the live stream, with the details of the child `path`. The browser reconnects automatically.
+ * The stream is closed while the page is hidden, because browsers allow only a few connections per host.
  *
  * @param {string} path
- * @param {Record<string, (data: any) => void>} told by event: state, rows, fact, away, lines, samples; and `broken`
- * @returns {() => void} ends it
+ * @param {Record<string, (data: any) => void>} told handlers for state, rows, fact, away, lines, samples and
+ * `broken`
+ * @returns {() => void} a function that unsubscribes
  */
 export function follow(path, told) {
   /** @type {EventSource | null} */

@@ -1,4 +1,4 @@
-// All services: what needs a person first, the rest folded.
+// The list of all services. Those that need attention come first, and healthy subtrees may be collapsed.
 
 import { el, put, redraw } from "./dom.js";
 import { clause, isQuiet, isWithin, lasted, leaf, urgent } from "./words.js";
@@ -6,22 +6,29 @@ import { clause, isQuiet, isWithin, lasted, leaf, urgent } from "./words.js";
 /** @typedef {import("./server.js").Row} Row */
 /** @typedef {{ row: Row, depth: number, children: Twig[] }} Twig */
 
-/** A restart is told for so long, though all is well again; milliseconds. */
+/** How long a restart is still mentioned after the service has recovered, in ms. */
 const LATELY = 3_600_000;
-/** A supervisor with more children shows those that are not as planned; the others wait behind a line. */
+/**
+ * A supervisor with more children than this shows only those that need attention. A button reveals the
+ * others.
+ */
 const CROWD = 40;
-/** In a forest with more rows, supervisors are folded while all below them is as planned. */
+/** With more rows than this, supervisors are collapsed while everything below them is healthy. */
 const MANY = 60;
 
 /**
  * @param {{ rows: Row[], byPath: Map<string, Row>, ahead: number }} known
  */
 export function tree(known) {
-  /** What a person has folded or unfolded. @type {Map<string, boolean>} */
+  /**
+   * The supervisors that the user has expanded (`true`) or collapsed (`false`).
+   *
+   * @type {Map<string, boolean>}
+   */
   const unfolded = new Map();
-  /** Supervisors whose whole crowd is shown. @type {Set<string>} */
+  /** The large supervisors for which the user has revealed all children. @type {Set<string>} */
   const whole = new Set();
-  /** The lines that there are, by path. @type {Map<string, ReturnType<typeof line>>} */
+  /** The rendered lines by path. @type {Map<string, ReturnType<typeof line>>} */
   const lines = new Map();
   let selected = "";
 
@@ -34,11 +41,11 @@ export function tree(known) {
   const sentence = el("p", { class: "sentence", role: "status" });
   const needs = el("section", { class: "needs", "aria-label": "Needs attention" });
   const list = el("div", { class: "tree", id: "tree", role: "tree", "aria-label": "Services", onkeydown: key });
-  // Apart from the sentence, which is read aloud when it changes.
+  // This is separate from the summary, which screen readers announce whenever it changes.
   const news = el("p", { class: "news" });
   const element = el("div", { class: "services" }, el("div", { class: "bar" }, sentence, search), news, needs, list);
 
-  /** @returns {Twig[]} */
+  /** Arranges the rows into trees and returns their roots. @returns {Twig[]} */
   function forest() {
     /** @type {Map<string, Twig>} */
     const nodes = new Map();
@@ -61,7 +68,7 @@ export function tree(known) {
   }
 
   /**
-   * What is shown, one under the other.
+   * Appends the visible lines to `into`. If `sought` is not empty, only matching paths are shown.
    *
    * @param {Twig[]} nodes
    * @param {string} sought
@@ -87,6 +94,8 @@ export function tree(known) {
   }
 
   /**
+   * Returns the updated element for a node. With `full`, it shows the whole path.
+   *
    * @param {Twig} node
    * @param {boolean} open
    * @param {boolean} full
@@ -107,6 +116,8 @@ export function tree(known) {
   }
 
   /**
+   * Returns the button that reveals the `rest` hidden children.
+   *
    * @param {Twig} node
    * @param {number} rest
    */
@@ -127,7 +138,7 @@ export function tree(known) {
     const found = [];
     lay(roots, sought, found);
     if (sought && found.length === 0) found.push(el("p", { class: "none" }, `No path contains “${sought}”.`));
-    // Only what moves is touched: focus and scrolling stay where they are.
+    // Replace the list only if it has changed, so that focus and scroll position are preserved.
     const focused = document.activeElement;
     if (found.length !== list.children.length || found.some((one, at) => list.children[at] !== one)) {
       redraw(list, () => {
@@ -148,7 +159,7 @@ export function tree(known) {
     const all = roots.reduce((sum, root) => sum + (root.row.services?.total ?? 0), 0);
     const up = roots.reduce((sum, root) => sum + (root.row.services?.up ?? 0), 0);
     const urgents = known.rows.filter((row) => urgent(row) > 0);
-    // Of a supervisor that needs somebody, and what went down with it, the supervisor is enough.
+    // If a supervisor needs attention, do not also list the children that went down with it.
     const tops = urgents.filter((row) => !urgents.some((other) => other !== row && isWithin(row.path, other.path)));
     tops.sort((a, b) => urgent(b) - urgent(a) || Date.parse(a.since) - Date.parse(b.since));
     const held = known.rows.filter((row) => row.held).length;
@@ -216,7 +227,7 @@ export function tree(known) {
       list.querySelector("[aria-selected=true]")?.scrollIntoView({ block: "nearest" });
     },
     find: () => search.focus(),
-    /** Forgets what was sought; false: nothing was. */
+    /** Clears the search field. Returns `false` if it was already empty. */
     clear() {
       if (!search.value) return false;
       search.value = "";
@@ -226,7 +237,7 @@ export function tree(known) {
   };
 
   /**
-   * One line; made once, so that it keeps the focus while it changes.
+   * Creates the line for one path. It is updated in place, so that it keeps the focus.
    *
    * @param {string} path
    * @param {(event: Event) => void} toggle

@@ -1,4 +1,4 @@
-// Resource usage: services by processor, memory or waiting, those that use most first.
+// The resource usage view: services sorted by CPU, memory or pressure, highest first.
 
 import { asProblem, problemText } from "./ask.js";
 import { el, put, redraw } from "./dom.js";
@@ -11,13 +11,13 @@ import { size } from "./words.js";
 /** @typedef {{ path: string, cpu: number | null, memory: number | null, waits: number | null, tasks: number | null,
  *   used: Used }} Line */
 
-/** Services that are shown. */
+/** The number of services that are shown. */
 const SHOWN = 20;
-/** Between two looks, milliseconds. */
+/** The refresh interval in ms. */
 const ROUND = 3000;
 
 /** @type {["cpu" | "memory" | "waits", string][]} */
-const ORDERS = [["cpu", "Processor"], ["memory", "Memory"], ["waits", "Waiting"]];
+const ORDERS = [["cpu", "CPU"], ["memory", "Memory"], ["waits", "Pressure"]];
 
 /** @param {number | null} part */
 const percent = (part) => (part === null ? "" : `${part > 0 && part < 0.1 ? (part * 100).toFixed(1) : Math.round(part * 100)} %`);
@@ -32,12 +32,14 @@ export function use(known) {
   /** @type {Line[]} */
   let lines = [];
   const choice = el("div", { class: "choice" });
-  const body = el("div", { class: "wide" }, el("p", {}, "Looking …"));
+  const body = el("div", { class: "wide" }, el("p", {}, "Loading …"));
   const element = el("article", { class: "use", "aria-label": "Usage" }, el("h1", {}, "Resource usage"), choice, body);
 
   /**
+   * Computes the table row for one service.
+   *
    * @param {Usage} one
-   * @param {number} ms since the last look
+   * @param {number} ms the time since the previous sample
    * @returns {Line | null}
    */
   function line(one, ms) {
@@ -69,12 +71,13 @@ export function use(known) {
       el("td", {}, percent(one.cpu), one.used.cpu_max && el("small", {}, ` of ${percent(one.used.cpu_max)}`)),
       el("td", {}, one.memory !== null && size(one.memory), one.used.memory_max && el("small", {}, ` of ${size(one.used.memory_max)}`)),
       el("td", {}, percent(one.waits)), el("td", {}, one.tasks)));
-    const head = ["Service", "Processor", "Memory", "Waiting", "Tasks"].map((text) => el("th", { scope: "col" }, text));
+    const head = ["Service", "CPU", "Memory", "Pressure", "Tasks"].map((text) => el("th", { scope: "col" }, text));
     const left = lines.length - most.length;
     redraw(body, () => put(body, el("table", {}, el("thead", {}, el("tr", {}, head)), el("tbody", {}, rows)),
       left > 0 && el("p", { class: "place" }, `${left} more with lower usage are not shown.`)));
   }
 
+  // Loads the usage of all services and schedules the next refresh.
   async function look() {
     if (ended) return;
     try {
@@ -88,7 +91,7 @@ export function use(known) {
         before = new Map(all.map((one) => [one.path, one]));
         last = now;
         draw();
-        // What is used in a time needs a second look.
+        // Rates need two samples, so take the second one sooner.
         if (first && all.length > 0) return void window.setTimeout(() => void look(), 1000);
       }
     } catch (error) {

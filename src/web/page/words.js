@@ -1,12 +1,8 @@
-// Times, sizes and states in words.
+// Formats durations, sizes and states for display.
 
 /** @typedef {import("./server.js").Row} Row */
 
-/**
- * A time as a person says it: 340 ms, 12 s, 4 min, 3 h 20 min, 5 d.
- *
- * @param {number} ms
- */
+/** Formats a duration, such as 340 ms, 12 s, 4 min, 3 h 20 min or 5 d. @param {number} ms */
 export function lasted(ms) {
   const s = Math.max(0, ms) / 1000;
   if (s < 1) return `${Math.round(s * 1000)} ms`;
@@ -29,20 +25,12 @@ export function size(bytes) {
   return `${bytes < 10 && unit > 0 ? bytes.toFixed(1) : Math.round(bytes)} ${units[unit]}`;
 }
 
-/**
- * A time of day here.
- *
- * @param {number} at milliseconds since 1970
- */
+/** Formats the local time of day. @param {number} at milliseconds since 1970 */
 export function clock(at) {
   return new Date(at).toLocaleTimeString([], { hourCycle: "h23" });
 }
 
-/**
- * A moment: time of day, and the day if it is another one.
- *
- * @param {number} at milliseconds since 1970
- */
+/** Formats the time of day, with the date if it is not today. @param {number} at milliseconds since 1970 */
 export function moment(at) {
   const day = new Date(at);
   const today = day.toDateString() === new Date().toDateString();
@@ -73,10 +61,10 @@ export function isQuiet(row) {
 }
 
 /**
- * How a row is, in a clause.
+ * Describes the state of a row in one clause.
  *
  * @param {Row} row
- * @param {number} ahead by how much the daemon's clock is ahead of this one, ms
+ * @param {number} ahead how far the daemon's clock is ahead of the browser's, in ms
  */
 export function clause(row, ahead) {
   const until = row.next ? lasted(Date.parse(row.next) - ahead - Date.now()) : "";
@@ -95,7 +83,7 @@ export function leaf(path) {
 }
 
 /**
- * Whether `path` is `above` or below it.
+ * Returns whether `path` equals `above` or is below it.
  *
  * @param {string} path
  * @param {string} above
@@ -104,11 +92,7 @@ export function isWithin(path, above) {
   return path === above || path.startsWith(`${above}/`);
 }
 
-/**
- * Output without what would colour a terminal.
- *
- * @param {string} text
- */
+/** Removes terminal escape sequences and control characters from output. @param {string} text */
 export function plain(text) {
   // eslint-disable-next-line no-control-regex -- these are what is looked for
   return text.replace(/\u001b\[[0-9;:?]*[A-Za-z]/g, "").replace(/[\u0000-\u0008\u000b-\u001f\u007f]/g, "");

@@ -1,6 +1,11 @@
-// One page, looked at: how soon it is there, what it takes, what it shows while all is well, how soon it shows a change.
-//   node beside.js URL ROWS SHOWN COMMAND...
-// ROWS: selector of the rows; SHOWN: of what is there after COMMAND has stopped a service. Prints JSON.
+// Measures one web page: its load time, its transfer size, its rows while all is healthy, and how soon it
+// shows a change. Prints JSON.
+//
+// ```text
+// node beside.js URL ROWS SHOWN COMMAND...
+// ```
+//
+// ROWS is the selector of the rows. SHOWN selects what appears after COMMAND has stopped a service.
 
 import { execFileSync } from "node:child_process";
 import { open } from "./browser.js";
@@ -13,7 +18,7 @@ await network.send("Network.enable");
 network.on("Network.loadingFinished", (event) => (bytes += event.encodedDataLength));
 network.on("Network.webSocketFrameReceived", (event) => (bytes += event.response.payloadData.length));
 
-/** Resolves when some frame of the page shows it. @param {string} selector */
+/** Resolves to the first frame in which the selector is visible. @param {string} selector */
 async function appears(selector) {
   for (;;) {
     for (const frame of page.frames()) {
@@ -27,7 +32,7 @@ const began = performance.now();
 await page.goto(url, { waitUntil: "commit" });
 const frame = await appears(rows);
 const there = performance.now() - began;
-// What comes behind the first rows.
+// Wait for anything that loads after the first rows.
 await page.waitForTimeout(3000);
 const [sent, count] = [bytes, await frame.locator(rows).count()];
 const asked = performance.now();

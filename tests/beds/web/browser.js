@@ -1,10 +1,13 @@
-// A browser with one page, and what all who use it need.
+// Launches a headless browser with one page, for the scripts in this directory.
 
 import { accessSync, constants } from "node:fs";
 import { delimiter, join } from "node:path";
 import { chromium } from "playwright-core";
 
-/** Where Chromium is: CHROMIUM, or the first on PATH; the one without windows starts in half the time. */
+/**
+ * Returns the path of Chromium, from CHROMIUM or PATH. The headless shell is preferred, because it starts in
+ * half the time.
+ */
 function found() {
   const names = ["chromium-headless-shell", "chromium", "chromium-browser", "google-chrome"];
   const directories = (process.env.PATH ?? "").split(delimiter);
@@ -22,7 +25,7 @@ function found() {
 }
 
 /**
- * An empty page. What it will complain about is to be an error: a script that throws, a file that the policy refuses.
+ * Opens an empty page. Script errors and content security policy violations are collected in `complaints`.
  *
  * @param {import("playwright-core").BrowserContextOptions} [options]
  */
@@ -38,7 +41,7 @@ export async function open(options = {}) {
   const complaints = [];
   page.on("pageerror", (error) => complaints.push(String(error.stack)));
   page.on("console", (message) => {
-    // What is refused is said by the page itself.
+    // Failed requests are not complaints, because the page reports them itself.
     if (message.type() === "error" && !message.text().startsWith("Failed to load resource")) {
       complaints.push(message.text());
     }

@@ -10,7 +10,7 @@ export default [
       "no-shadow": "error",
       "no-var": "error",
       "prefer-const": "error",
-      // Text of users must never become markup, nor code.
+      // User-supplied text must never become markup or code.
       "no-eval": "error",
       "no-implied-eval": "error",
       "no-new-func": "error",

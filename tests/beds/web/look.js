@@ -1,5 +1,9 @@
-// Pictures of the page, with its files as they are in this checkout; the program need not be built again.
-//   node tests/beds/web/look.js URL DIRECTORY [#/PATH ...]
+// Takes screenshots of the page. It uses the page's files from this checkout, so the program need not be
+// rebuilt.
+//
+// ```text
+// node tests/beds/web/look.js URL DIRECTORY [#/PATH ...]
+// ```
 
 import { readFileSync } from "node:fs";
 import { join } from "node:path";

@@ -1,5 +1,8 @@
-// What a person does with the page, by clicks and keys.
-//   node tests/beds/web/try.js WHAT URL [ARGUMENT ...]
+// Browser test scenarios, which operate the page with mouse and keyboard as a user would.
+//
+// ```text
+// node tests/beds/web/try.js SCENARIO URL [ARGUMENT ...]
+// ```
 
 import { open } from "./browser.js";
 
@@ -18,7 +21,7 @@ async function logIn(page, name, password) {
 
 /** @type {Record<string, (page: Page, ...args: string[]) => Promise<void>>} */
 const things = {
-  /** Restarts a child by a click and sees it happen, then holds it by keys. */
+  /** Restarts a child with the mouse, changes one of its limits, and then holds it with the keyboard. */
   async restart(page, path) {
     await page.getByRole("treeitem", { name: path }).click();
     const state = page.locator(".child .state");
@@ -37,7 +40,7 @@ const things = {
     await page.getByText("64M, set at runtime; the tree file has nothing").waitFor();
     await page.getByRole("link", { name: "Usage" }).click();
     await page.getByRole("row", { name: path }).getByRole("link").click();
-    // Before it is there, the key is nobody's.
+    // The shortcut only works once the detail view is shown.
     await page.getByRole("article", { name: path }).waitFor();
     await page.keyboard.press("h");
     await page.getByLabel("Reason").press("Enter");
@@ -47,7 +50,10 @@ const things = {
     await page.getByRole("treeitem", { name: `${path}: held` }).waitFor();
   },
 
-  /** Presses a button until another child was restarted: it says `here` when it does. The click counts all the same. */
+  /**
+   * Holds a button down while another child is restarted, and checks that the click still counts. Prints
+   * `here` once it is down.
+   */
   async press(page, path, other) {
     await page.getByRole("treeitem", { name: path }).click();
     await page.getByRole("button", { name: "Restart" }).hover();
@@ -58,7 +64,7 @@ const things = {
     await page.getByLabel("Reason").waitFor();
   },
 
-  /** Looks at everything, and is offered nothing to change. */
+  /** Logs in as a viewer and checks that no commands are offered. */
   async look(page, path, name, password) {
     await logIn(page, name, password);
     await page.getByRole("treeitem", { name: path }).click();
@@ -69,13 +75,13 @@ const things = {
     if (await page.locator("#to-changes").isVisible()) throw new Error("a viewer is offered changes");
   },
 
-  /** Sees a child, and that the daemon at another socket says nothing. */
+  /** Checks that a child is shown, along with a warning about the unresponsive daemon at `socket`. */
   async silent(page, path, socket) {
     await page.getByRole("treeitem", { name: path }).waitFor();
     await page.getByRole("alert").getByText(socket).waitFor();
   },
 
-  /** Comes through a proxy, and restarts a child though the console has forgotten the session of the page. */
+  /** Logs in through a proxy, and restarts a child after the page has lost its session. */
   async renewed(page, path, name, secret) {
     await page.context().setExtraHTTPHeaders({ "X-Remote-User": name, "X-Woodward-Secret": secret });
     await page.reload();
@@ -87,7 +93,7 @@ const things = {
     await page.locator(".news").getByText(`${path} was restarted`).waitFor();
   },
 
-  /** Reads text of a service that would be a script if it were not text. */
+  /** Checks that markup in a service's text is shown as text and not executed. */
   async text(page, path, text) {
     await page.getByRole("treeitem", { name: path }).click();
     await page.locator(".child .about").getByText(text).waitFor();
@@ -96,7 +102,7 @@ const things = {
     if (await page.locator("main script").count()) throw new Error("text of a service became an element");
   },
 
-  /** Sees a line that comes again; it says `here` when it has seen the first. */
+  /** Checks that a repeated line is shown twice. Prints `here` after the first. */
   async again(page, path, text) {
     await page.getByRole("treeitem", { name: path }).click();
     const lines = page.locator(".output").getByText(text);
@@ -105,7 +111,7 @@ const things = {
     await lines.nth(1).waitFor();
   },
 
-  /** Sees what a changed tree file would do, and applies it. */
+  /** Previews a changed tree file and applies it. */
   async apply(page, path) {
     await page.getByRole("link", { name: /Changes/ }).click();
     await page.locator(".fates").getByText(path, { exact: true }).waitFor();
@@ -115,7 +121,7 @@ const things = {
     await page.getByText("The running tree matches its file.").waitFor();
   },
 
-  /** Is told that the daemon is away: it says `away` when it is, and waits until the daemon is back. */
+  /** Waits for the banner about an unreachable daemon, prints `away`, and waits until the daemon is back. */
   async away(page) {
     await page.getByRole("treeitem").first().waitFor();
     console.log("here");
@@ -125,7 +131,7 @@ const things = {
     await page.getByText(/All \d+ services are healthy/).waitFor();
   },
 
-  /** Moves a group, after a look at what would become of it if its node died. */
+  /** Previews the failure of a node, and then moves a failover group. */
   async move(page, group, from, to) {
     await page.getByRole("link", { name: "Cluster" }).click();
     await page.getByRole("row", { name: new RegExp(`^${from}`) }).getByRole("button", { name: "What if" }).click();
@@ -138,11 +144,11 @@ const things = {
     await own.getByText(`active on ${to}`).waitFor();
   },
 
-  /** Finds one of very many by its name, and has folded the others. */
+  /** Checks that a large tree is collapsed, and finds one service by name. */
   async many(page, path) {
     await page.getByText("No service is running. 1000 waiting for a manual start.").waitFor();
     const lines = await page.getByRole("treeitem").count();
-    if (lines > 100) throw new Error(`${lines} lines are shown of a forest that is well`);
+    if (lines > 100) throw new Error(`${lines} lines are shown although no service needs attention`);
     await page.keyboard.press("/");
     await page.locator("input[type=search]:focus").waitFor();
     await page.keyboard.type(path);
