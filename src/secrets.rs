@@ -17,10 +17,11 @@ use std::ops::Range;
 
 use serde_json::Value;
 
-/// What is shown in place of a secret.
+/// The text that is shown in place of a secret.
 pub(crate) const HIDDEN: &str = "(not shown)";
 
-/// Quotes the arguments of a command while they are searched as one text. No argument can contain it.
+/// The character that delimits a command's arguments while they are searched as one text. No argument can
+/// contain it.
 const ARGUMENT_QUOTE: char = '\0';
 const QUOTES: [char; 3] = ['"', '\'', ARGUMENT_QUOTE];
 
@@ -201,7 +202,7 @@ fn until(text: &str, start: usize, ends: impl FnMut(char) -> bool) -> usize {
 /// No user name and password together are longer. The bound keeps a text full of URLs from taking quadratic time.
 const MAX_USER_INFO: usize = 4096;
 
-/// `start` is the position behind `://`.
+/// Finds the password of a URL. `start` is the position after `://`.
 fn url_password(text: &str, start: usize) -> Option<Range<usize>> {
     let mut length = 0;
     let url = &text[start..until(text, start, |c| {
@@ -281,7 +282,7 @@ fn named_value(text: &str, name: Range<usize>) -> Option<Range<usize>> {
     }
     let behind = after.strip_prefix(QUOTES).or_else(|| after.strip_prefix("\\\"")).unwrap_or(after);
     if !is_option {
-        // TOML and JSON.
+        // This form is an assignment in TOML or JSON.
         let rest = behind.trim_start_matches(' ').strip_prefix(['=', ':'])?;
         return quoted(text, position(rest.trim_start_matches(' ')));
     }

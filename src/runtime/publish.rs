@@ -1,7 +1,7 @@
-//! From the engine's rows to the published view.
+//! Publishes the engine's rows as the view that clients read.
 //!
-//! Rows stand in chunks of 64 that are shared with the views published before: a change copies its chunk and no other. Only a
-//! child that has come or gone lays out everything anew; what was printed before is printed still.
+//! Rows are stored in chunks of 64, which successive views share, so a change copies only its own chunk. The
+//! layout is rebuilt only when a child is added or removed, and unchanged rows are reused even then.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -16,29 +16,29 @@ use woodward_engine::{Engine, PathId, Time, view};
 use super::kept_view::{KeptRow, KeptView};
 use crate::os::clock;
 
-/// Rows in a chunk.
+/// The number of rows in one chunk.
 const ROWS_PER_CHUNK: usize = 64;
-/// A clock that is put right by less than this (ms) is not said to have been set.
+/// The smallest change of the wall clock, in milliseconds, that counts as a jump.
 pub(super) const MIN_CLOCK_JUMP: u64 = 1000;
-/// How often within its period a window is looked at.
+/// How often per restart period a row's count of recent restarts is refreshed.
 const LOOKS_PER_PERIOD: u32 = 10;
 
-/// For whoever waits for a view.
+/// Lets other tasks wait for the next view.
 #[derive(Default)]
 pub(super) struct Publication {
-    /// Told of each one.
+    /// Notified each time a view is published.
     next: Notify,
-    /// Facts have been told whose view is still to come.
+    /// Whether events have been recorded that the view does not reflect yet.
     behind: AtomicBool,
 }
 
 impl Publication {
-    /// Resolves with the next view.
+    /// Resolves when the next view is published.
     pub(super) fn next(&self) -> Notified<'_> {
         self.next.notified()
     }
 
-    /// Whether there is going to be one soon.
+    /// Returns whether a deferred view is about to be published.
     pub(super) fn is_behind(&self) -> bool {
         self.behind.load(Ordering::Relaxed)
     }
@@ -49,24 +49,27 @@ pub(super) struct Publisher {
     view: Arc<ArcSwap<KeptView>>,
     published: Arc<Publication>,
     chunks: Vec<Arc<Vec<KeptRow>>>,
+    /// The index of each path's row.
     places: HashMap<PathId, usize>,
     version: u64,
     started: Arc<str>,
-    /// By how much the wall clock was ahead of the machine's own when the times of the rows were written: milliseconds.
+    /// The wall clock minus the monotonic clock when the rows' timestamps were computed, in milliseconds.
     ahead: Arc<AtomicI64>,
-    /// The same by a clock that was set, until the rows are told anew.
+    /// The new offset after a clock jump, until the rows have been published again.
     set_to: Option<i64>,
     changed: Vec<PathId>,
-    /// Those of them that nobody has collected, and those collected last.
+    /// The engine's changes that [`Publisher::take_engine_changes`] has not returned yet.
     unseen: Vec<PathId>,
+    /// The changes that it returned last.
     seen: Vec<PathId>,
-    /// Rows whose restarts in the window become fewer with time, without any event, and when to look at them again.
+    /// The rows whose count of recent restarts decreases over time without any event.
     fading: HashSet<PathId>,
+    /// When to refresh the rows in `decaying`.
     look_again: Option<Time>,
 }
 
 impl Publisher {
-    /// An empty view; `started` as in [`super::view::View`].
+    /// Creates a publisher with no rows. `started` is as in [`super::view::View`].
     pub(super) fn new(
         view: Arc<ArcSwap<KeptView>>,
         published: Arc<Publication>,
@@ -90,14 +93,15 @@ impl Publisher {
         }
     }
 
-    /// Begins anew, for another engine; what is published goes on.
+    /// Resets the publisher for a new engine. The current view stays published, and version numbers continue.
     pub(super) fn renew(&mut self) {
         let (view, published) = (self.view.clone(), self.published.clone());
         let (started, ahead) = (self.started.clone(), self.ahead.clone());
         *self = Publisher { version: self.version, ..Publisher::new(view, published, started, ahead) };
     }
 
-    /// By how many milliseconds the wall clock was set forward since the last time; every row is told anew then.
+    /// Returns by how many milliseconds the wall clock has jumped forward since the last call, if it has
+    /// jumped. All rows are then marked as changed.
     pub(super) fn clock_set(&mut self) -> Option<i64> {
         let now = clock::ahead();
         let by = now - self.set_to.unwrap_or_else(|| self.ahead.load(Ordering::Relaxed));
@@ -109,23 +113,23 @@ impl Publisher {
         Some(by)
     }
 
-    /// When a row changes by time alone.
+    /// Returns when a row must be refreshed even if nothing happens.
     pub(super) fn deadline(&self) -> Option<Time> {
         self.look_again
     }
 
-    /// Something of this row has changed that the engine does not know.
+    /// Marks a row as changed by something outside the engine.
     pub(super) fn touch(&mut self, path: Option<PathId>) {
         self.changed.extend(path);
     }
 
-    /// The engine has changed these.
+    /// Marks rows as changed by the engine.
     pub(super) fn hear(&mut self, changed: &[PathId]) {
         self.changed.extend(changed);
         self.unseen.extend(changed);
     }
 
-    /// What the engine has changed since the last time.
+    /// Returns the paths that the engine has changed since the last call.
     pub(super) fn collect(&mut self, engine: &mut Engine) -> &[PathId] {
         self.seen.clear();
         std::mem::swap(&mut self.seen, &mut self.unseen);
@@ -135,17 +139,18 @@ impl Publisher {
         &self.seen
     }
 
-    /// Something has changed that is not published yet.
+    /// Returns whether there are unpublished changes.
     pub(super) fn has_news(&self) -> bool {
         !self.changed.is_empty()
     }
 
-    /// It is going to be published a little later.
+    /// Announces that the next view is deferred briefly.
     pub(super) fn put_off(&self) {
         self.published.behind.store(true, Ordering::Relaxed);
     }
 
-    /// Publishes what has changed since the last time. `print` makes a row; `gone` hears of paths that are no more.
+    /// Publishes a new view if anything has changed. `print` builds a row, and `gone` is called for each path
+    /// that no longer exists.
     pub(super) fn publish(
         &mut self,
         engine: &mut Engine,
@@ -181,7 +186,7 @@ impl Publisher {
             let old = &mut Arc::make_mut(&mut self.chunks[at / ROWS_PER_CHUNK])[at % ROWS_PER_CHUNK];
             let same = row.as_ref().is_some_and(|row| row.path() == old.path());
             if !same {
-                // Vanished, or its number is another child's now.
+                // The child was removed, or its ID has been reused for another child.
                 moved = true;
                 gone(old.path());
             }
@@ -201,7 +206,7 @@ impl Publisher {
         self.set_to.take().inspect(|ahead| self.ahead.store(*ahead, Ordering::Relaxed));
     }
 
-    /// Everything anew; rows that were printed before are printed still.
+    /// Rebuilds the chunks in the engine's order, reusing the existing rows.
     fn lay_out(&mut self, engine: &Engine, print: impl Fn(&Engine, &view::Row) -> KeptRow) {
         let rows = engine.rows();
         let print = |row: &view::Row| match self.places.get(&row.path) {

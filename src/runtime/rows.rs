@@ -1,4 +1,4 @@
-//! How a row of the view is printed, and the one clause that says why it is as it is.
+//! Builds the rows of the view, including the short reason that explains each child's state.
 
 use std::collections::HashMap;
 use std::num::NonZero;
@@ -21,52 +21,54 @@ use crate::record::condition::{GAVE_UP, NORMAL_EXIT, STOPPED_BY};
 use crate::record::fact::{probe, strategy};
 use crate::record::format::{exit, leaf, parent, rfc3339, signal, span};
 
-/// What the kernel knows of a running generation and the engine does not.
+/// The details of a running generation that the engine does not know.
 #[derive(Default)]
 pub(super) struct Running {
     pub(super) pid: Option<i32>,
     pub(super) status: Option<String>,
     pub(super) health: Option<HealthRecord>,
+    /// The number of output lines that were dropped.
     pub(super) dropped: u64,
     /// Why the last attempt of the readiness probe failed.
     pub(super) probe_failure: Option<String>,
 }
 
 impl Running {
-    /// Nothing but the number of its process.
+    /// Returns whether there is no status text, health record or dropped output to show.
     fn has_nothing_to_say(&self) -> bool {
         self.status.is_none() && self.health.is_none() && self.dropped == 0
     }
 }
 
-/// What is said in a row besides what the engine says, by path.
+/// The details of each path's row that are derived from facts.
 #[derive(Default)]
 pub(super) struct Annotations {
     by_path: HashMap<Box<str>, Annotation>,
-    /// Whose reason or hand has changed since it was written down.
+    /// The paths whose reason or operator has changed since it was written to the state log.
     changed: Vec<Box<str>>,
 }
 
 #[derive(Default)]
 struct Annotation {
-    /// The last change, in one clause.
+    /// A short description of the last change.
     reason: Option<String>,
-    /// The incident it belongs to, and what it means for whatever is below: `restarted with redis`.
+    /// The incident of that change, and the reason that descendants inherit, such as `restarted with redis`.
     below: Option<(Incident, String)>,
-    /// Its main process ended well, and what that had put into the background was killed.
+    /// Whether the main process exited successfully and its background processes were killed.
     left_behind: bool,
-    /// Who holds or stopped it.
+    /// The operator who held or stopped the child.
     hand: Option<Who>,
-    /// How long its next start is delayed.
+    /// The backoff delay before the next start.
     delay: Option<Duration>,
-    /// Why its last start failed that did.
+    /// The error of the most recent failed start.
     error: Option<StartError>,
-    /// For a supervisor, the latest failure below it: `site/web: exit 1`.
+    /// For a supervisor, the latest failure below it, such as `site/web: exit 1`.
     failure_below: Option<Box<(Incident, String)>>,
 }
 
 impl Annotations {
-    /// Notes what a fact means for the row of `path`. `error`: why a start failed. `who`: who asked for it.
+    /// Updates the annotation of `path` for a fact. `error` explains a failure, and `who` is the user who
+    /// made the request.
     pub(super) fn note(
         &mut self,
         path: &str,
@@ -125,7 +127,7 @@ impl Annotations {
                 format!("{GAVE_UP}{}", cause.unwrap_or("a child could not be started"))
             }
             What::Restart { count: 0, .. } => by("restarted"),
-            // Neither a fault of its own nor a word about it: what is above it was stopped or started.
+            // A requested stop or a start has no cause of its own, so it inherits the reason of an ancestor.
             What::Ended { .. } | What::Starting => return self.follow(path, fact),
             What::DraggedAlong { with } => format!("restarted with {}", leaf(&engine.path(with))),
             What::ByApply { .. } => error.unwrap_or("by apply").to_owned(),
@@ -180,7 +182,7 @@ impl Annotations {
         }
     }
 
-    /// Makes the reason of a root say whether its tree failed.
+    /// Sets the reason of a root so that it shows whether its tree failed.
     fn tree_ended(&mut self, path: &str, incident: Incident, how: TreeEnd) {
         let below = self.failure_below(path);
         let cause = match how {
@@ -208,8 +210,8 @@ impl Annotations {
         self.reason(path)?.strip_prefix(GAVE_UP)
     }
 
-    /// It ended because it was asked to, or starts: the reason is that of the nearest one above it in this incident. What an
-    /// earlier incident left behind is no reason for having been stopped.
+    /// Gives a child that is started or stopped the reason of its nearest ancestor in the same incident.
+    /// Without one, a stop clears the reason, which came from an earlier incident.
     fn follow(&mut self, path: &str, fact: &Fact) {
         let of_now = |path: &str| {
             let (incident, below) = self.by_path.get(path)?.below.as_ref()?;
@@ -225,7 +227,7 @@ impl Annotations {
         }
     }
 
-    /// What it had put into the background was killed; how it ended is heard next.
+    /// Records that a service's background processes were killed. The fact of its exit follows next.
     pub(super) fn left_behind(&mut self, path: &str) {
         self.of(path).left_behind = true;
     }
@@ -246,7 +248,7 @@ impl Annotations {
         }
     }
 
-    /// What has to be written down since the last time, or with `all` everything.
+    /// Returns the annotations that have changed since the last call, or all of them with `all`.
     pub(super) fn take_changed(&mut self, all: bool) -> Vec<SavedAnnotation> {
         let mut changed = std::mem::take(&mut self.changed);
         if all {
@@ -265,24 +267,25 @@ impl Annotations {
         changed.into_iter().filter_map(words).collect()
     }
 
-    /// What an earlier daemon wrote down.
+    /// Restores an annotation from the state log.
     pub(super) fn recall(&mut self, annotation: SavedAnnotation) {
         let SavedAnnotation { path, reason, hand } = annotation;
         let saying = self.of(&path);
         (saying.reason, saying.hand) = (reason, hand);
     }
 
-    /// The last change of a path, in one clause.
+    /// Returns the short description of a path's last change.
     pub(super) fn reason(&self, path: &str) -> Option<&str> {
         self.by_path.get(path)?.reason.as_deref()
     }
 
-    /// How long the start that now goes out was delayed; asked once.
+    /// Returns and clears the backoff delay that preceded the current start.
     pub(super) fn take_delay(&mut self, path: &str) -> Option<Duration> {
         self.by_path.get_mut(path)?.delay.take()
     }
 
-    /// The error as it is to be recorded: in full, or shortly if it is the same as the last time.
+    /// Returns the error text to record: the full text, or the short one if the error is the same as last
+    /// time.
     pub(super) fn news<'a>(&mut self, path: &str, error: &'a StartError) -> &'a str {
         let last = &mut self.of(path).error;
         if last.as_ref() == Some(error) {
@@ -292,7 +295,7 @@ impl Annotations {
         &error.text
     }
 
-    /// The path is no more.
+    /// Drops the annotation of a path that no longer exists.
     pub(super) fn forget(&mut self, path: &str) {
         self.by_path.remove(path);
     }
@@ -301,7 +304,7 @@ impl Annotations {
         self.by_path.entry(path.into()).or_default()
     }
 
-    /// The row as it is published. `hide`: what nobody is shown of a text about this path.
+    /// Builds the published form of a row. `hide` takes a path and a text, and masks the secrets in the text.
     pub(super) fn print(
         &self,
         engine: &Engine,
@@ -395,14 +398,14 @@ impl Annotations {
     }
 }
 
-/// Returns the reason of a row. For a row that is down it must tell a requested stop and a success from a failure, because
-/// the condition is computed from it.
+/// Returns the reason of a row. For a child that is down, the reason must distinguish a requested stop or a
+/// success from a failure, because the condition is computed from it.
 fn shown_reason(row: &view::Row, state: State, annotation: Option<&Annotation>) -> Option<String> {
     let reason = annotation.and_then(|annotation| annotation.reason.clone());
     let is_down = matches!(state, State::Stopping | State::Stopped) && !row.manual;
     if is_down && row.stopped_by_hand && !reason.as_ref().is_some_and(|text| text.starts_with(STOPPED_BY)) {
         let who = annotation.and_then(|annotation| annotation.hand.as_ref());
-        return Some(format!("{STOPPED_BY}{}", who.map_or("hand".to_owned(), Who::to_string)));
+        return Some(format!("{STOPPED_BY}{}", who.map_or("an operator".to_owned(), Who::to_string)));
     }
     // A temporary service goes down with its restart group, but does not come back with it.
     if let (State::Parked, Some(sibling)) =
@@ -418,7 +421,7 @@ fn shown_reason(row: &view::Row, state: State, annotation: Option<&Annotation>) 
     reason.map(|reason| if is_declared_success { reason + NORMAL_EXIT } else { reason })
 }
 
-/// A task that came back by itself has done what it was there for.
+/// Returns whether a task has returned successfully without being stopped or held.
 fn has_done(row: &view::Row) -> bool {
     row.reason == Some(Reason::Normal) && row.hold.is_none() && !row.stopped_by_hand
 }
@@ -428,7 +431,7 @@ fn held(hold: Hold, hand: Option<&Who>, moment: &Moment) -> Held {
     Held { by: who.by, text: who.text, until: hold.until.map(|at| moment.spell(at)) }
 }
 
-/// The same moment on both clocks.
+/// One instant on both the monotonic clock and the wall clock, for converting between them.
 struct Moment {
     now: Time,
     wall: u64,
@@ -439,7 +442,7 @@ impl Moment {
         Moment { now: clock::now(), wall: clock::wall() }
     }
 
-    /// Milliseconds since 1970.
+    /// Converts a monotonic time to milliseconds since the Unix epoch.
     fn wall(&self, at: Time) -> u64 {
         (self.wall + at.0).saturating_sub(self.now.0)
     }

@@ -1,5 +1,7 @@
-//! Plans of trees that run. They are kept for weeks and hardly looked at, so what is alike in their children is kept once:
-//! a thousand services mostly differ in their names and commands.
+//! The compact form in which running plans are stored.
+//!
+//! Plans stay in memory for weeks and are rarely read. A thousand services mostly differ only in their names
+//! and commands, so the parts that are equal are stored once.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -9,7 +11,8 @@ use woodward_engine::{Key, share};
 
 use crate::plan::{Output, Plan, WorkerPlan};
 
-/// A plan that runs: all of it but its workers and the children of its root, which stand beside it.
+/// A plan in compact form. `plan` has no workers and its root has no children, because both are stored
+/// separately.
 pub(super) struct RunningPlan {
     plan: Arc<Plan>,
     pub(super) workers: Vec<WorkerRef>,
@@ -21,24 +24,24 @@ impl RunningPlan {
         let whole = std::mem::take(&mut plan.workers);
         let mut workers = Vec::with_capacity(whole.len());
         let mut neighbours = Vec::new();
-        // Not collected, which would be done in place, where ten times as much has been.
+        // `collect` would reuse the allocation of `whole`, which is ten times larger than needed.
         workers.extend(whole.into_iter().map(|worker| WorkerRef::beside(worker, &mut neighbours)));
         let children = take_children(&mut plan.tree.root);
         RunningPlan { plan: Arc::new(plan), workers, children }
     }
 
-    /// What is said of it as a whole, without its workers and what is below its root.
+    /// Returns the plan without its workers and without the children of its root.
     pub(super) fn head(&self) -> Arc<Plan> {
         self.plan.clone()
     }
 
-    /// As it was read.
+    /// Rebuilds the complete plan.
     pub(super) fn whole(&self) -> Plan {
         let workers = self.workers.iter().map(WorkerRef::whole).collect();
         Plan { workers, tree: self.tree(), ..(*self.plan).clone() }
     }
 
-    /// What the engine is told of it.
+    /// Rebuilds the engine's specification of the tree.
     pub(super) fn tree(&self) -> spec::Tree {
         let mut tree = self.plan.tree.clone();
         give_children(&mut tree.root, &self.children);
@@ -54,17 +57,18 @@ impl Deref for RunningPlan {
     }
 }
 
-/// A child as the engine is told of it.
+/// The engine's specification of a child, split into its own fields and the part that it shares with
+/// siblings.
 struct Child {
     id: Box<str>,
     after: Vec<Box<str>>,
     key: Key,
     common: Arc<spec::Child>,
-    /// Of a supervisor.
+    /// The children, if this is a supervisor.
     children: Vec<Child>,
 }
 
-/// Takes its list of children out of a supervisor; a template stays.
+/// Moves a supervisor's children into compact form. A template stays in place.
 fn take_children(supervisor: &mut spec::Supervisor) -> Vec<Child> {
     let Children::List(whole) = &mut supervisor.children else { return Vec::new() };
     let whole = std::mem::take(whole);
@@ -81,6 +85,7 @@ fn take_children(supervisor: &mut spec::Supervisor) -> Vec<Child> {
     children
 }
 
+/// Reverses [`take_children`].
 fn give_children(supervisor: &mut spec::Supervisor, children: &[Child]) {
     let Children::List(list) = &mut supervisor.children else { return };
     list.extend(children.iter().map(|child| {
@@ -94,16 +99,19 @@ fn give_children(supervisor: &mut spec::Supervisor, children: &[Child]) {
     }));
 }
 
-/// A worker's plan. Cheap to clone.
+/// A shared reference to a worker's plan. It is cheap to clone.
 #[derive(Clone)]
 pub(super) struct WorkerRef {
     worker: Arc<Worker>,
-    /// Of one that has a key: all that go by that key, or did before it was planned anew.
+    /// Counts the references to the plans of one key, including those from before an apply. It is `None` for
+    /// a plan without a key.
     users: Option<Arc<()>>,
 }
 
-/// What is its own, and what it has in common with others. `plan.command` is found here before it is looked for in
-/// `common`, where it is empty: who wants a [`WorkerPlan`] with these fields in it takes [`WorkerRef::whole`].
+/// A worker's plan, split into its own fields and the part that it shares with others.
+///
+/// It dereferences to `common`, in which the fields that are stored here are empty. Use
+/// [`WorkerRef::to_plan`] to get a complete [`WorkerPlan`].
 pub(super) struct Worker {
     pub(super) path: Arc<str>,
     pub(super) command: Command,
@@ -111,14 +119,14 @@ pub(super) struct Worker {
     common: Arc<WorkerPlan>,
 }
 
-/// What has the name of a service in it, if there is anything.
+/// The optional fields that usually differ between services, and would therefore prevent sharing.
 struct Labels {
     description: Option<String>,
-    /// A file.
+    /// The output setting, if it is a file.
     output: Option<Output>,
 }
 
-/// A command in one piece of memory: the length of each word before it.
+/// A command in a single allocation. Each argument is prefixed with its length and a colon.
 pub(super) struct Command(Box<str>);
 
 impl Command {
@@ -126,7 +134,7 @@ impl Command {
         Command(words.iter().map(|word| format!("{}:{word}", word.len())).collect::<String>().into())
     }
 
-    /// Program and arguments.
+    /// Returns the program and its arguments.
     pub(super) fn words(&self) -> Vec<String> {
         let mut rest = &*self.0;
         let next = || {
@@ -144,6 +152,7 @@ impl WorkerRef {
         WorkerRef::beside(plan, &mut Vec::new())
     }
 
+    /// Compacts a plan, sharing its common part with an equal one from `neighbours` if there is one.
     fn beside(mut plan: WorkerPlan, neighbours: &mut Vec<Arc<WorkerPlan>>) -> WorkerRef {
         let path = std::mem::take(&mut plan.path).into();
         let command = Command::new(&std::mem::take(&mut plan.command));
@@ -156,7 +165,7 @@ impl WorkerRef {
         WorkerRef { worker: Arc::new(Worker { path, command, labels, common }), users: None }
     }
 
-    /// As it was read.
+    /// Rebuilds the complete plan.
     pub(super) fn whole(&self) -> WorkerPlan {
         let Worker { path, command, labels, common } = &*self.worker;
         let mut whole = WorkerPlan { path: path.to_string(), command: command.words(), ..(**common).clone() };
@@ -167,18 +176,20 @@ impl WorkerRef {
         whole
     }
 
-    /// The very same value.
+    /// Returns whether both refer to the same allocation.
     pub(super) fn is(&self, other: &WorkerRef) -> bool {
         Arc::ptr_eq(&self.worker, &other.worker)
     }
 
-    /// As the plan of a key; `before`: what that key had until now.
+    /// Returns this plan as the plan of a key. It continues the reference count of `before`, the key's
+    /// previous plan.
     pub(super) fn of_key(&self, before: Option<&WorkerRef>) -> WorkerRef {
         let users = before.and_then(|before| before.users.clone()).unwrap_or_default();
         WorkerRef { worker: self.worker.clone(), users: Some(users) }
     }
 
-    /// Whether anybody but the table of keys has a plan of this key: a generation, or a child that is down and ran by it.
+    /// Returns whether anything besides the worker table refers to this key's plan, such as a generation or a
+    /// stopped child.
     pub(super) fn is_used(&self) -> bool {
         self.users.as_ref().is_some_and(|users| Arc::strong_count(users) > 1)
     }

@@ -1,7 +1,8 @@
-//! Limits that a person sets while a service runs: a layer on top of its tree file, which only the daemon has.
+//! Runtime overrides of resource limits (`woodward set`).
 //!
-//! The layer has the name that it would have on the disk, `NAME.d/99-set.toml`. It is kept with everything else that was
-//! read, so it holds for the next daemon and for every later apply, until it is taken back or written to the disk.
+//! The overrides form a layer on top of the tree file, which exists only in the daemon until it is saved as
+//! `NAME.d/99-set.toml`. The layer is part of the applied configuration, so it survives daemon restarts and
+//! later applies until it is reset.
 
 use std::path::{Path, PathBuf};
 
@@ -10,23 +11,23 @@ use toml::{Table, Value};
 use crate::plan::resources::LIMITS;
 use crate::plan::{Plan, diff};
 
-/// A wish for one child.
+/// A request to change the limits of one service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Set {
-    /// Full path.
+    /// The full path of the service.
     pub path: String,
-    /// Keys and values as a tree file has them; an empty value: as the files say.
+    /// Keys and values in tree file syntax. An empty value removes the override.
     pub values: Vec<(String, String)>,
-    /// Written to the disk, for the next run too.
+    /// Whether to write the overrides to disk, so that they also apply to the next run.
     pub save: bool,
 }
 
-/// Where the layer of a tree file lies.
+/// Returns the path of the override layer of a tree file.
 pub fn layer_of(file: &Path) -> PathBuf {
     file.with_extension("d").join("99-set.toml")
 }
 
-/// The layer with a wish in it. `Err`: a clause.
+/// Returns the text of `layer` with the change applied, or the reason why that is not possible.
 pub fn put(layer: &str, set: &Set) -> Result<String, String> {
     let known: Vec<&str> = LIMITS.iter().map(|limit| limit.key).collect();
     if let Some((key, _)) = set.values.iter().find(|(key, _)| !known.contains(&key.as_str())) {
@@ -64,7 +65,7 @@ pub fn put(layer: &str, set: &Set) -> Result<String, String> {
     Ok(root.to_string())
 }
 
-/// Children of whom nothing is said any more go.
+/// Removes the children that have no keys left besides their ID.
 fn prune(table: &mut Table) {
     if let Some(Value::Array(children)) = table.get_mut("child") {
         children.iter_mut().filter_map(Value::as_table_mut).for_each(prune);
@@ -75,7 +76,7 @@ fn prune(table: &mut Table) {
     }
 }
 
-/// Keys of a child of which two layers do not say the same.
+/// Returns the keys of the child at `path` whose values differ between two layers.
 pub(super) fn differing(one: &str, other: &str, path: &str) -> Vec<String> {
     let (one, other) = (child_of(one, path), child_of(other, path));
     let mut keys: Vec<String> = one.keys().chain(other.keys()).cloned().collect();
@@ -85,7 +86,7 @@ pub(super) fn differing(one: &str, other: &str, path: &str) -> Vec<String> {
     keys
 }
 
-/// What a layer says of a child.
+/// Returns the keys that a layer sets for the child at `path`.
 fn child_of(layer: &str, path: &str) -> Table {
     let Ok(mut at) = layer.parse::<Table>() else { return Table::new() };
     for id in path.split('/').skip(1) {
@@ -98,7 +99,8 @@ fn child_of(layer: &str, path: &str) -> Table {
     at
 }
 
-/// Whether the new plan differs in nothing but the limits of this child: a layer cannot reach one that is made of `each`.
+/// Returns whether the plans differ only in the limits of the child at `path`. That is not so if the child is
+/// generated, for example by `each`, because a layer cannot address it.
 pub fn reaches(old: &Plan, new: &Plan, path: &str) -> bool {
     old.workers.len() == new.workers.len()
         && old.workers.iter().zip(&new.workers).all(|(old, new)| {
@@ -108,7 +110,7 @@ pub fn reaches(old: &Plan, new: &Plan, path: &str) -> bool {
         })
 }
 
-/// Whether this child would have to be started anew for its limits.
+/// Returns whether the new limits of the child at `path` take effect only after a restart.
 pub fn restarts(old: &Plan, new: &Plan, path: &str) -> bool {
     let find = |plan: &'_ Plan| plan.workers.iter().position(|worker| worker.path == path);
     match (find(old), find(new)) {

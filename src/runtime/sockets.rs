@@ -1,9 +1,9 @@
-//! Which sockets stay open: those of services that run or are to run again.
+//! Decides which listening sockets stay open: those of services that are running or will run again.
 //!
-//! Between two generations, during a back-off, while a supervisor above restarts everything, who connects waits. When
-//! a person has stopped the child or something above it, when it is parked, done, or in no plan any more, nobody would
-//! ever accept: then its sockets are closed, and who connects is refused. The exception is a child that was parked by a failed
-//! apply: its clients wait for the rollback.
+//! Connections are queued while a service restarts or backs off, and while a supervisor above it restarts.
+//! The sockets are closed, so that connections are refused, when the service is parked, done, removed from
+//! the plan, or manually stopped along with or without its supervisor. The exception is a service that was
+//! parked by a failed apply: its clients wait for the rollback.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use super::worker::Child;
 use crate::os::Os;
 use crate::plan::Listen;
 
-/// Closes the sockets nobody will accept at.
+/// Closes the sockets on which no service will accept connections.
 pub(super) fn tidy<'k>(
     os: &Os,
     engine: &Engine,
@@ -40,7 +40,7 @@ pub(super) fn tidy<'k>(
     }
 }
 
-/// It runs, or will, as far as it and all supervisors above it are concerned.
+/// Returns whether a child and all its ancestors are running or will run again.
 fn runs(engine: &Engine, table: &Table, id: PathId) -> bool {
     let Some(row) = engine.row(id) else { return false };
     let is_parked = row.state == State::Parked && !engine.has_failed_trial(id);

@@ -1,8 +1,9 @@
-//! What the engine's keys mean here: the workers of all plans that run, and what is printed of their supervisors.
+//! Maps the engine's keys to the workers of all running plans, and stores the restart budgets of their
+//! supervisors.
 //!
-//! Every plan counts its workers from 0. The kernel runs several plans in one engine, one after the other for one tree,
-//! so that workers get keys here: the same key as before where a process of the one is a process of the other
-//! ([`diff::is_same`]), which is how the engine knows whom a new plan restarts.
+//! Each plan numbers its workers from 0, but one engine runs several trees, and successive plans of each.
+//! This table therefore assigns the keys that the engine sees. A worker keeps its key across an apply if it
+//! needs no restart ([`diff::is_same`]). A changed key is how the engine knows what to restart.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Deref;
@@ -20,52 +21,52 @@ use crate::plan::{WorkerPlan, diff};
 pub(super) struct Table {
     workers: Vec<Entry>,
     supervisors: HashMap<Box<str>, Account>,
-    /// Of children that start by dependencies: the ids of those they are after.
+    /// For each child with dependencies, the IDs in its `after` list.
     after: HashMap<Box<str>, Vec<String>>,
-    /// The plans that hold, each with the keys of its workers.
+    /// The current plans, each with the keys of its workers.
     plans: Vec<Renewal>,
-    /// Every path that a plan ever had.
+    /// Every path that has ever been in a plan.
     paths: HashMap<Arc<str>, PlannedPath>,
-    /// Places of instances that are gone for good.
+    /// The unused indexes in `workers`, which removed instances have left.
     free: BTreeSet<usize>,
 }
 
 #[derive(Default)]
 struct PlannedPath {
-    /// The last one is planned now, if the path is. Something may run by the others, or start once more before an apply
-    /// has come that far; those that nothing runs by are given to its next plans.
+    /// The keys of this path, with the current one last. An earlier key may still be running, or may start
+    /// once more before an apply reaches it. Unused keys are recycled for later plans.
     keys: Vec<Key>,
-    /// It stands in a plan that holds.
+    /// Whether the path is in a current plan.
     planned: bool,
 }
 
-/// A plan with the keys that its workers will have.
+/// A plan together with the keys that are assigned to its workers.
 #[derive(Clone)]
 pub(super) struct Renewal {
     plan: Arc<RunningPlan>,
     keys: Vec<Key>,
 }
 
-/// One worker.
+/// The data for one key.
 pub(super) struct Entry {
-    /// Its plan.
     pub(super) plan: WorkerRef,
     terms: Arc<Terms>,
-    /// Of an instance: what it was made with.
+    /// The arguments, if this is an instance of a template.
     pub(super) arguments: Box<[(String, String)]>,
     lasts: Lasts,
 }
 
-/// What the engine is told of a worker and is needed here, too. Siblings that are alike share it.
+/// The parts of the engine's specification of a worker that the runtime also needs. Workers with equal values
+/// share one copy.
 #[derive(PartialEq)]
 pub(super) struct Terms {
-    /// Its own account of restarts.
+    /// The worker's own restart budget, if it has one.
     pub(super) limit: Option<Account>,
-    /// How long it may take to stop; `None`: as long as it wants.
+    /// The shutdown timeout, or `None` for no limit.
     pub(super) shutdown: Option<Duration>,
-    /// How long it may take until it is ready.
+    /// The readiness timeout.
     pub(super) within: Option<Duration>,
-    /// How long it must have been ready.
+    /// How long the worker must stay ready before it counts as up.
     pub(super) settle: Duration,
     restart: spec::Restart,
 }
@@ -85,18 +86,18 @@ impl Deref for Entry {
     }
 }
 
-/// How long a key is needed.
+/// How long a key is kept.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Lasts {
-    /// Its path has it, or a branch.
+    /// The key belongs to a path of a plan or to an added subtree, and is never freed.
     ForGood,
-    /// Nothing has been seen to run by it.
+    /// The key has not been seen in use yet, so it must not be freed.
     UntilItHasRun,
-    /// As long as something runs by it.
+    /// The key is freed when it is no longer in use.
     WhileUsed,
 }
 
-/// Restarts allowed, and of a supervisor the strategy.
+/// A restart budget. For a supervisor, it also has the strategy and the start order.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) struct Account {
     pub(super) strategy: Option<spec::Strategy>,
@@ -107,18 +108,19 @@ pub(super) struct Account {
 }
 
 impl Table {
-    /// Takes in a plan.
+    /// Adds a plan and assigns its keys.
     pub(super) fn add(&mut self, plan: Arc<RunningPlan>) {
         let renewal = self.renew(plan, |_| false);
         self.commit(renewal);
     }
 
-    /// The trees of all plans, to be handed to the engine.
+    /// Returns the trees of all plans, with the keys that the engine needs.
     pub(super) fn trees(&self) -> Vec<spec::Tree> {
         self.plans.iter().map(Renewal::tree).collect()
     }
 
-    /// Finds keys for the workers of a plan. `fresh`: this worker is to get a new one all the same.
+    /// Chooses keys for the workers of a plan, without changing the table. A worker for which `fresh` returns
+    /// `true` gets a different key even if it is unchanged.
     pub(super) fn renew(&self, plan: Arc<RunningPlan>, fresh: impl Fn(&WorkerRef) -> bool) -> Renewal {
         let mut next = self.workers.len();
         let mut keys = Vec::with_capacity(plan.workers.len());
@@ -140,7 +142,7 @@ impl Table {
         Renewal { plan, keys }
     }
 
-    /// From now on by this plan.
+    /// Makes this the current plan of its tree.
     pub(super) fn commit(&mut self, renewal: Renewal) {
         let Renewal { plan, keys } = &renewal;
         self.unplan(&plan.tree.id);
@@ -164,7 +166,7 @@ impl Table {
         }
     }
 
-    /// Takes out the plan of a tree.
+    /// Removes the plan of a tree.
     pub(super) fn remove(&mut self, tree: &str) {
         self.unplan(tree);
         self.plans.retain(|old| *old.plan.tree.id != *tree);
@@ -177,8 +179,9 @@ impl Table {
         self.paths.iter_mut().filter(|(path, _)| is_mine(path)).for_each(|(_, path)| path.planned = false);
     }
 
-    /// Keeps nothing of earlier plans but what something runs by. A key of a path stays one: the engine may still have it for
-    /// a child that never ran, or start it before it hears of the next plan, and finds what is planned there now.
+    /// Frees the earlier plans that are no longer in use. The old keys of a path stay valid and resolve to
+    /// its current plan, because the engine may still hold one for a child that never ran, or start one
+    /// before it sees the new plan.
     fn let_go(&mut self) {
         for path in self.paths.values() {
             let Some((last, earlier)) = path.keys.split_last() else { continue };
@@ -203,7 +206,7 @@ impl Table {
         self.worker(key).is_some_and(|entry| entry.plan.is_used())
     }
 
-    /// Takes in what an earlier plan had for a path: something runs by it.
+    /// Adds a worker from an earlier plan that is still running, and returns its key.
     pub(super) fn former(&mut self, worker: WorkerPlan) -> Key {
         self.insert(Entry { lasts: Lasts::UntilItHasRun, ..Entry::new(&WorkerRef::new(worker)) })
     }
@@ -217,6 +220,7 @@ impl Table {
         key(at)
     }
 
+    /// Records the restart budgets, dependencies and policies of a supervisor and all its descendants.
     fn supervisor(&mut self, path: &str, supervisor: &spec::Supervisor, neighbours: &mut Vec<Arc<Terms>>) {
         let (intensity, period, exhausted) = (supervisor.intensity, supervisor.period, supervisor.exhausted);
         let by_dependencies = supervisor.order == spec::Order::Dependencies;
@@ -231,7 +235,7 @@ impl Table {
         }
     }
 
-    /// The ids of the siblings that a child is after.
+    /// Returns the IDs of the siblings that a child starts after.
     pub(super) fn after(&self, path: &str) -> &[String] {
         self.after.get(path).map_or(&[], Vec::as_slice)
     }
@@ -266,7 +270,7 @@ impl Table {
         }
     }
 
-    /// Takes in a worker made from the template `key`.
+    /// Adds an instance of the template with the key `template`, and returns the instance's key.
     pub(super) fn add_instance(
         &mut self,
         template: Key,
@@ -283,7 +287,7 @@ impl Table {
         Some(self.insert(entry))
     }
 
-    /// An instance is gone for good: its plan is needed no more, and its key is another one's some time.
+    /// Frees the plan of a removed instance, and makes its key available for reuse.
     pub(super) fn remove_instance(&mut self, key: Key) {
         let at = key.0 as usize;
         if let Some(entry) = self.workers.get_mut(at) {
@@ -292,14 +296,15 @@ impl Table {
         }
     }
 
-    /// Takes in the workers of a branch that a program adds below `above`: its specification with the keys that hold here.
+    /// Adds the workers of a subtree that a program adds below `above`. Returns its specification with this
+    /// table's keys.
     pub(super) fn add_branch(
         &mut self,
         above: &str,
         mut child: spec::Child,
         workers: Vec<WorkerPlan>,
     ) -> spec::Child {
-        // In no plan under its path, so that nothing is kept for it when it is gone.
+        // The empty path marks a worker as not planned, so that its data is dropped when it is removed.
         let keys: Vec<Key> = workers
             .into_iter()
             .map(|worker| WorkerRef::new(WorkerPlan { path: String::new(), ..worker }))
@@ -310,7 +315,7 @@ impl Table {
         child
     }
 
-    /// The template of the `simple_one_for_one` supervisor `path`.
+    /// Returns the key and plan of the template of the `simple_one_for_one` supervisor at `path`.
     pub(super) fn template(&self, path: &str) -> Option<(Key, WorkerPlan)> {
         let is_pool = self.supervisors.get(path)?.strategy == Some(spec::Strategy::SimpleOneForOne);
         let of = |planned: &str| planned.rsplit_once('/').is_some_and(|(above, _)| above == path);
@@ -319,35 +324,35 @@ impl Table {
         Some((key, self.worker(key)?.plan.whole()))
     }
 
-    /// What is planned now.
+    /// Returns the current plan of every worker.
     pub(super) fn plans(&self) -> impl Iterator<Item = &WorkerRef> {
         let planned = self.paths.values().filter(|path| path.planned);
         planned.filter_map(|path| Some(&self.worker(*path.keys.last()?)?.plan))
     }
 
-    /// The worker planned under this path.
+    /// Returns the key of the worker that is currently planned at `path`.
     pub(super) fn find(&self, path: &str) -> Option<Key> {
         self.paths.get(path).filter(|path| path.planned)?.keys.last().copied()
     }
 
-    /// A key that a plan gave this path, at some time.
+    /// Returns whether a current or earlier plan assigned this key to this path.
     pub(super) fn is_of_plan(&self, path: &str, key: Key) -> bool {
         self.paths.get(path).is_some_and(|path| path.keys.contains(&key))
     }
 
-    /// Another plan of an instance; the process is the same.
+    /// Replaces the plan of an instance that keeps running.
     pub(super) fn replan_instance(&mut self, key: Key, plan: WorkerPlan) {
         if let Some(entry) = self.workers.get_mut(key.0 as usize) {
             entry.replan(&WorkerRef::new(plan));
         }
     }
 
-    /// The worker of a key.
+    /// Returns the entry for a key.
     pub(super) fn worker(&self, key: Key) -> Option<&Entry> {
         self.workers.get(key.0 as usize)
     }
 
-    /// Whether a worker is down because it has done what it was there for: it ended well, and is not restarted after that.
+    /// Returns whether a worker is down because it exited normally and its restart type does not restart it.
     pub(super) fn has_done(&self, row: &view::Row) -> bool {
         let stays = row
             .key
@@ -357,21 +362,20 @@ impl Table {
         stays && by_itself && row.state == view::State::Stopped && row.reason == Some(Reason::Normal)
     }
 
-    /// What is printed of a supervisor.
+    /// Returns the restart budget of the supervisor at `path`.
     pub(super) fn supervisor_of(&self, path: &str) -> Option<Account> {
         self.supervisors.get(path).copied()
     }
 }
 
 impl Renewal {
-    /// The engine's tree with the keys that hold here.
+    /// Returns the engine's specification of the tree, with the assigned keys.
     pub(super) fn tree(&self) -> spec::Tree {
         let mut tree = self.plan.tree();
         renumber_all(&mut tree.root, &self.keys);
         tree
     }
 
-    /// The plan itself.
     pub(super) fn plan(&self) -> &Arc<RunningPlan> {
         &self.plan
     }
@@ -429,7 +433,7 @@ mod tests {
         assert_eq!(table.workers.len(), 2);
     }
 
-    /// Applies a service with another command, as its daemon does.
+    /// Applies a tree whose service or template has the command `sleep n`.
     fn apply(table: &mut Table, pool: bool, n: usize) {
         let child = match pool {
             true => "strategy = \"simple_one_for_one\"\n[child.template]\nid = \"w\"",
@@ -445,7 +449,7 @@ mod tests {
         let mut table = Table::default();
         apply(&mut table, false, 0);
         let runs = |table: &Table| table.worker(table.find("t/a")?).map(|entry| entry.plan.clone());
-        // One ignores its stop for long, the others go with the next apply.
+        // The first generation keeps running throughout. Each later one is replaced by the next apply.
         let (first, key) = (runs(&table), table.find("t/a").expect("it is planned"));
         let mut last = None;
         for n in 1..100 {
@@ -468,7 +472,7 @@ mod tests {
         for n in 1..100 {
             let (template, plan) = table.template("t/a").expect("it has one");
             let key = table.add_instance(template, plan, Vec::new()).expect("there is a template");
-            // It is replaced when the new one starts.
+            // Each instance is dropped when its replacement starts.
             runs = table.worker(key).map(|entry| entry.plan.clone());
             apply(&mut table, true, n);
         }

@@ -1,7 +1,7 @@
-//! Tasks as children: a future of this program in the place of a process; and checks that are closures of this program.
+//! Tasks and checks that an embedding program supplies. A task is a future that is supervised in place of a
+//! process.
 //!
-//! Both run where the program wants them, in a runtime of its own, so that one that blocks its thread keeps nobody else from
-//! being looked after.
+//! Both run on the program's own runtime, so that one that blocks its thread does not delay supervision.
 
 use std::any::Any;
 use std::collections::HashMap;
@@ -14,31 +14,32 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinHandle};
 
-/// How a task ends: well, or with an error, which is a crash.
+/// The result of a task. `Ok` is a normal exit, and an error is a crash.
 pub type Outcome = Result<(), Box<dyn Error + Send + Sync>>;
 
-/// What a task does, once for each generation.
+/// The function of a task. It is called once for each start.
 pub type Body = Arc<dyn Fn(Context) -> Pin<Box<dyn Future<Output = Outcome> + Send>> + Send + Sync>;
 
-/// A check of this program; an error says in one clause what is wrong.
+/// A check closure. Its error is a short description of the problem.
 pub(crate) type Ask = Arc<dyn Fn() -> Pin<Box<dyn Future<Output = Result<(), String>> + Send>> + Send + Sync>;
 
-/// A probe command that begins with it is a check of this program: `@ping`.
+/// The prefix that marks a probe command as a check closure, as in `@ping`.
 pub(crate) const OWN: char = '@';
 
-/// The tasks of this program, by path, and its checks, by name.
+/// The registry of a program's tasks, by path, and of its checks, by name. Clones share their contents.
 #[derive(Clone, Default)]
 pub struct Tasks(Arc<Own>);
 
 #[derive(Default)]
 struct Own {
-    /// Where they run; none: where the kernel does.
+    /// The runtime for tasks and checks. If it is not set, they run on the dispatcher's runtime.
     on: OnceLock<tokio::runtime::Handle>,
     bodies: Mutex<HashMap<Box<str>, Body>>,
     checks: Mutex<HashMap<Box<str>, Ask>>,
 }
 
-/// What a task knows of its place.
+/// The handle that a task receives at each start. The task uses it to learn when to stop, and to report its
+/// readiness, liveness and status.
 #[derive(Clone)]
 pub struct Context {
     place: Place,
@@ -46,34 +47,34 @@ pub struct Context {
     words: Words,
 }
 
-/// Which task, and which start of it.
+/// Identifies one run of a task.
 #[derive(Clone)]
 pub(super) struct Place {
     pub(super) path: Arc<str>,
     pub(super) generation: u64,
-    /// Names and values; of an instance.
+    /// The names and values of the arguments, if the task is an instance of a template.
     pub(super) arguments: Arc<Vec<(String, String)>>,
 }
 
-/// What a task says of itself.
+/// A message from a task to its worker, like those of sd_notify.
 pub(super) enum Word {
     Ready,
     Alive,
     Status(String),
 }
 
-/// Where that goes.
+/// The callback that receives a task's notifications.
 #[derive(Clone)]
 pub(super) struct Words(Arc<dyn Fn(Word) + Send + Sync>);
 
-/// How a task has ended.
+/// How a task has exited.
 pub(super) enum End {
     Done,
     Failed(String),
     Aborted,
 }
 
-/// By which a running task is led.
+/// The handle that stops or aborts a running task.
 #[derive(Debug)]
 pub(super) struct TaskHandle {
     ask: watch::Sender<bool>,
@@ -81,34 +82,35 @@ pub(super) struct TaskHandle {
 }
 
 impl Tasks {
-    /// A task at a path.
+    /// Registers the function of the task at `path`.
     pub fn add(&mut self, path: &str, body: Body) {
         lock(&self.0.bodies).insert(path.into(), body);
     }
 
-    /// Whether there is a task for this path.
+    /// Returns whether a function is registered for `path`.
     pub(crate) fn has(&self, path: &str) -> bool {
         lock(&self.0.bodies).contains_key(path)
     }
 
-    /// All of them run in this runtime.
+    /// Sets the runtime on which all tasks and checks run.
     pub(crate) fn run_on(&self, runtime: tokio::runtime::Handle) {
         let _ = self.0.on.set(runtime);
     }
 
-    /// A check by its name, which begins with [`OWN`]; one of a single child has its path in front.
+    /// Registers a check. `name` starts with [`CHECK_PREFIX`]; a check that belongs to one child has that
+    /// child's path in front of it.
     pub(crate) fn add_check(&self, name: &str, ask: Ask) {
         lock(&self.0.checks).insert(name.into(), ask);
     }
 
-    /// The child is no more.
+    /// Removes the task function and the checks of a child that no longer exists.
     pub(super) fn forget(&self, path: &str) {
         lock(&self.0.bodies).remove(path);
         lock(&self.0.checks)
             .retain(|name, _| name.strip_prefix(path).is_none_or(|rest| !rest.starts_with(OWN)));
     }
 
-    /// Of an instance that of its template.
+    /// Returns the function of a task. An instance uses that of its template.
     pub(super) fn get(&self, path: &str) -> Option<Body> {
         lock(&self.0.bodies).get(template(path)).cloned()
     }
@@ -120,14 +122,15 @@ impl Tasks {
         }
     }
 
-    /// Asks the check of this name for a child.
+    /// Runs the check `name` for the child at `path`. The child's own check takes precedence over a global
+    /// one.
     pub(super) async fn ask(&self, path: &str, name: &str) -> Result<(), String> {
         let checks = || lock(&self.0.checks);
         let own = checks().get(&*format!("{}{name}", template(path))).cloned();
         let Some(ask) = own.or_else(|| checks().get(name).cloned()) else {
             return Err(format!("this program has no check {name}"));
         };
-        // Inside the task: one that panics is one that fails.
+        // Call the closure inside the spawned task, so that a panic becomes a failed check.
         let mut asked = Asked(self.spawn(async move { ask().await }));
         match (&mut asked.0).await {
             Ok(answer) => answer,
@@ -137,7 +140,7 @@ impl Tasks {
     }
 }
 
-/// Nobody waits for the answer any more when it is dropped.
+/// Aborts a running check when its result is no longer awaited.
 struct Asked(JoinHandle<Result<(), String>>);
 
 impl Drop for Asked {
@@ -161,38 +164,43 @@ impl Debug for Tasks {
 }
 
 impl Context {
-    /// Full path of this child.
+    /// Returns the full path of this task, such as `site/poller`.
     pub fn path(&self) -> &str {
         &self.place.path
     }
 
-    /// The number of this start; greater at each.
+    /// Returns the generation number, which identifies this run of the task and increases with each start.
     pub fn generation(&self) -> u64 {
         self.place.generation
     }
 
-    /// Of an instance: what it was started with under this name.
+    /// Returns the value of an argument that was passed to
+    /// [`Control::start_instance`](crate::embed::Control::start_instance), or `None` if there is no argument
+    /// with this name.
     pub fn argument(&self, name: &str) -> Option<&str> {
         self.place.arguments.iter().rev().find(|(given, _)| given == name).map(|(_, value)| value.as_str())
     }
 
-    /// Resolves when the task is asked to stop. It then has its `shutdown` time before it is aborted.
+    /// Waits until the task is requested to stop. The task must then return within its shutdown timeout, or
+    /// its future is dropped.
     pub async fn stopped(&self) {
-        // A sender that is gone means that nobody waits for this task any more.
+        // If the sender is gone, the task is no longer supervised and should stop too.
         let _ = self.asked.clone().wait_for(|asked| *asked).await;
     }
 
-    /// For a task that says itself when it is ready (sd_notify's `READY=1`).
+    /// Reports that the task is ready, like `READY=1` in sd_notify. It has an effect only if the task uses
+    /// [`notifies`](crate::embed::Child::notifies) or `ready.notify`.
     pub fn ready(&self) {
         (self.words.0)(Word::Ready);
     }
 
-    /// For a task with a watchdog: it is alive (sd_notify's `WATCHDOG=1`).
+    /// Feeds the task's [watchdog](crate::embed::Child::watchdog), like `WATCHDOG=1` in sd_notify.
     pub fn alive(&self) {
         (self.words.0)(Word::Alive);
     }
 
-    /// One line that `status` shows (sd_notify's `STATUS=`); empty: none.
+    /// Sets a line of text that `woodward status` shows, like `STATUS=` in sd_notify. An empty text clears
+    /// it.
     pub fn status(&self, text: impl Into<String>) {
         (self.words.0)(Word::Status(text.into()));
     }
@@ -205,18 +213,18 @@ impl Words {
 }
 
 impl TaskHandle {
-    /// Asks it to stop.
+    /// Requests the task to stop, which resolves [`Context::stopped`].
     pub(super) fn ask(&self) {
         self.ask.send_replace(true);
     }
 
-    /// Drops the future at its next point of waiting.
+    /// Drops the task's future at its next `.await`.
     pub(super) fn pull(&self) {
         self.abort.abort();
     }
 }
 
-/// Starts a task; `over` is called once, when it has ended and its future is dropped.
+/// Starts a task. `on_exit` is called once, after the task has exited and its future has been dropped.
 pub(super) fn start(
     tasks: &Tasks,
     body: Body,
@@ -226,7 +234,7 @@ pub(super) fn start(
 ) -> TaskHandle {
     let (ask, asked) = watch::channel(false);
     let context = Context { place, asked, words };
-    // Inside the task: a body that panics before its first future is one that crashed.
+    // Call the function inside the spawned task, so that a panic before it returns a future is also a crash.
     let task = tasks.spawn(async move { body(context).await });
     let abort = task.abort_handle();
     tokio::spawn(async move {
@@ -240,7 +248,7 @@ pub(super) fn start(
     TaskHandle { ask, abort }
 }
 
-/// What a panic says.
+/// Returns the message of a panic.
 pub(super) fn text_of(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "a panic".to_owned())

@@ -1,4 +1,4 @@
-//! The kernel with a keeper of its own as a thread, and real processes.
+//! Tests of the dispatcher with real processes. The keeper runs as a thread.
 
 mod groups;
 
@@ -29,7 +29,7 @@ impl TestRuntime {
         TestRuntime::with(text, false).await
     }
 
-    /// With a journal.
+    /// Starts a tree with a state log.
     async fn kept(text: &str) -> TestRuntime {
         TestRuntime::with(text, true).await
     }
@@ -47,7 +47,7 @@ impl TestRuntime {
         let file = dir.path().join("t.toml");
         std::fs::write(&file, text).unwrap();
         let (mut plan, _) = tree::load(&file, &Options::of_this_process()).unwrap();
-        // A keeper within this program holds no deadlines.
+        // A keeper thread does not enforce leases.
         plan.workers.iter_mut().for_each(|worker| worker.bound = Default::default());
         let os = Os::connect(os::library().unwrap(), dir.path()).await.unwrap();
         let record = Record::open(Places::new(dir.path().to_owned(), None), Some(os.clone())).unwrap();
@@ -275,7 +275,7 @@ command = ["sleep", "${arg.time}"]
 }
 
 impl TestRuntime {
-    /// The kernel panics in the middle of a turn.
+    /// Makes the dispatcher panic in the middle of a turn.
     fn poison(&self, path: &str) {
         self.handle.inbox.post(Input::Poison { path: path.into() });
     }
@@ -309,7 +309,7 @@ async fn a_thousand_workers_survive_a_panic_of_the_kernel() {
     bed.wait_for_failures(1).await;
     bed.wait("the view", |handle| handle.view().version > version && is_up(handle)).await;
     assert_eq!(processes(), before);
-    // The event was skipped: nothing is held.
+    // The input that caused the panic was skipped, so the path is not held.
     assert!(bed.row("t/w7").held.is_none());
     kill(bed.row("t/w7").pid.unwrap());
     bed.wait("the restart", |handle| handle.view().row("t/w7").is_some_and(|row| row.restarts == 1)).await;
@@ -325,7 +325,7 @@ async fn what_came_before_a_panic_in_the_same_turn_is_kept() {
     let who = Who { by: "ada".to_owned(), text: None };
     let (path, verb) = (Box::from("t/w1"), Verb::Hold { until: None });
     let (answer, answered) = oneshot::channel();
-    // Nothing is awaited between these two, so one turn hears both.
+    // Nothing is awaited between these two inputs, so one turn handles both.
     handle.inbox.post(Input::Request { path, verb, who, answer });
     bed.poison("t/w2");
     bed.wait_for_failures(1).await;
@@ -357,7 +357,7 @@ async fn words_counts_and_delays_survive_a_panic_of_the_kernel() {
     bed.poison("t/w3");
     bed.wait_for_failures(1).await;
     bed.handle.request("t/w3", Verb::Release, Who::default()).await.unwrap();
-    // Times are printed from two clocks.
+    // Timestamps are converted between two clocks, so they can differ slightly.
     let plain = |rows: Vec<Row>| -> Vec<Row> {
         rows.into_iter().map(|row| Row { next: None, since: String::new(), ..row }).collect()
     };
@@ -379,7 +379,7 @@ async fn without_a_journal_a_panic_of_the_kernel_costs_no_process_either() {
     bed.stop().await;
 }
 
-/// The process of this path has begun to ignore SIGTERM.
+/// Returns whether the process at `path` has started to ignore SIGTERM.
 fn is_deaf(handle: &Handle, path: &str) -> bool {
     let pid = handle.view().row(path).and_then(|row| row.pid);
     let status = pid.and_then(|pid| std::fs::read_to_string(format!("/proc/{pid}/status")).ok());
@@ -402,7 +402,7 @@ async fn a_request_that_waits_is_answered_when_the_kernel_panics() {
     bed.wait("the stop", |handle| handle.view().row("t/w0").unwrap().state == State::Stopping).await;
     bed.poison("t");
     asked.await.unwrap().unwrap_err();
-    // What was being stopped goes on being stopped.
+    // The stop is still in progress after the panic.
     bed.handle.kill_all();
     bed.wait("its end", |handle| handle.view().row("t/w0").unwrap().state == State::Stopped).await;
     bed.stop().await;
@@ -419,6 +419,6 @@ async fn a_kernel_that_panics_again_and_again_ends_its_daemon() {
     (&mut bed.ended).await.unwrap_err();
     assert_eq!(TestRuntime::failures(&bed.handle), 3);
     bed.handle.request("t", Verb::Release, Who::default()).await.unwrap_err();
-    // They go on, and nobody is left who would end them.
+    // The services are still running, and no supervisor is left to stop them.
     pids.into_iter().for_each(kill);
 }

@@ -1,7 +1,7 @@
-//! What the files of a tree say otherwise than before, key by key, for whoever is about to apply them.
+//! Compares the old and new values of the keys of a tree, for the preview of an apply.
 //!
-//! Both texts are as they would be written, after variables and inheritance. Of an environment only the names are told:
-//! what is in one may be a secret.
+//! Values are compared after variables and inheritance have been resolved. Environment variables are shown by
+//! name only, because their values may be secrets.
 
 use std::collections::BTreeMap;
 
@@ -11,21 +11,21 @@ use super::apply::{Forecast, PathForecast, What};
 use crate::secrets::{HIDDEN, hide_value};
 use crate::tree::WrittenKey;
 
-/// A key that says something else.
+/// A key whose value has changed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ChangedValue {
-    /// Key of the tree file, dotted in a table.
+    /// The key in the tree file. Keys inside a table are dotted.
     pub key: String,
-    /// What runs goes by this; `None`: by nothing.
+    /// The value in effect now, or `None` if the key is not set.
     pub from: Option<String>,
-    /// What it is to be.
+    /// The new value, or `None` if the key is removed.
     pub to: Option<String>,
 }
 
-/// Keys of one path.
+/// The keys of one path, by name.
 type Keys<'w> = BTreeMap<&'w str, &'w WrittenKey>;
 
-/// Adds the places of the new file and the values on both sides to a forecast.
+/// Adds the old and new values, and the locations in the new files, to a preview.
 pub(super) fn explain(forecast: &mut Forecast, old: &[WrittenKey], new: &[WrittenKey]) {
     let (old, new) = (by_path(old), by_path(new));
     let none = Keys::new();
@@ -64,7 +64,7 @@ fn differing(old: &Keys<'_>, new: &Keys<'_>) -> Vec<ChangedValue> {
     differing.collect()
 }
 
-/// Where a key stands, or the first one in its table.
+/// Sets the location of each changed key. For a table, it uses the location of its first key.
 fn place(path: &mut PathForecast, new: &Keys<'_>) {
     for changed in &mut path.changed {
         let key = changed.change.key.as_str();

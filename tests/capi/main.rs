@@ -1,4 +1,4 @@
-//! libwoodward: built with this test, installed and used by a program in C++ (`tests/clients/host`).
+//! Tests libwoodward by installing it and running a C++ program that uses it (`tests/clients/host`).
 
 #![allow(clippy::disallowed_methods, reason = "a test starts programs")]
 #![allow(clippy::expect_used, reason = "a test")]
@@ -7,7 +7,7 @@ use std::process::Command;
 
 #[test]
 fn a_program_in_cpp_has_a_tree_in_it() {
-    // Cargo has put the library beside this program.
+    // Cargo puts the library in the same directory as this test binary.
     let built = std::env::current_exe().expect("this program");
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/clients/host");
     let run = Command::new(script).arg(built.parent().expect("its directory")).output().expect("a script");

@@ -1,5 +1,7 @@
-//! Programs that have a tree in them, and how they end. Run without arguments this program is the test; as `host WAY DIR` it is
-//! the program, with a service that has put another process into the background.
+//! Tests what happens to an embedded tree when its program exits.
+//!
+//! Without arguments, this binary runs the tests. With `host WAY DIR`, it is the embedding program, whose
+//! service has a background process.
 
 #![allow(clippy::disallowed_methods, reason = "a test starts programs and waits")]
 #![allow(clippy::expect_used, reason = "a test")]
@@ -33,17 +35,17 @@ fn main() -> Outcome {
             "a_client_that_hangs_up_does_not_kill_the_program",
             a_client_that_hangs_up_does_not_kill_the_program,
         ),
-        ("services_end_with_the_program_whatever_ends_it", services_end_with_the_program_whatever_ends_it),
+        ("services_stop_however_the_program_exits", services_end_with_the_program_whatever_ends_it),
         (
             "services_that_outlive_the_program_are_taken_over",
             services_that_outlive_the_program_are_taken_over,
         ),
         (
-            "whoever_reads_the_program_need_not_wait_for_its_services",
+            "surviving_services_do_not_keep_the_programs_output_open",
             whoever_reads_the_program_need_not_wait_for_its_services,
         ),
-        ("the_death_of_the_keeper_ends_the_tree", the_death_of_the_keeper_ends_the_tree),
-        ("the_program_keeps_the_ends_of_its_own_children", the_program_keeps_the_ends_of_its_own_children),
+        ("killing_the_keeper_terminates_the_tree", the_death_of_the_keeper_ends_the_tree),
+        ("the_program_can_still_wait_for_its_own_children", the_program_keeps_the_ends_of_its_own_children),
     ];
     let filter = args.get(1).filter(|arg| !arg.starts_with('-'));
     for (name, test) in tests.iter().filter(|(name, _)| filter.is_none_or(|filter| name.contains(filter))) {
@@ -54,9 +56,9 @@ fn main() -> Outcome {
     Ok(())
 }
 
-// ---- the program ------------------------------------------------------------------------------------------------------
+// ---- The embedding program ----
 
-/// Prints the number of its service's main process, then ends in this way.
+/// Starts a tree, prints the PID of its service, and then exits or waits as `way` specifies.
 async fn host(way: &str, dir: &str) -> Outcome {
     let command =
         if way == "changed" { "sleep 1001 & exec sleep 1000" } else { "sleep 1000 & exec sleep 1000" };
@@ -95,16 +97,16 @@ async fn host(way: &str, dir: &str) -> Outcome {
     }
 }
 
-// ---- the test's side --------------------------------------------------------------------------------------------------
+// ---- The tests ----
 
 fn lives(pid: i32) -> bool {
     fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| !stat.contains(") Z "))
 }
 
-/// Starts a program; its service.
+/// Starts the embedding program, and returns it with the PID of its service.
 fn start(way: &str, dir: &Path) -> (Child, i32) {
     let exe = std::env::current_exe().expect("this program");
-    // Whatever runs the tests in the background may ignore SIGINT.
+    // Reset the signal actions, because a test runner in the background may ignore SIGINT.
     let mut host = Command::new("env")
         .arg("--default-signal")
         .arg(exe)
@@ -119,7 +121,7 @@ fn start(way: &str, dir: &Path) -> (Child, i32) {
     (host, line.trim().parse().unwrap_or_else(|_| panic!("{way}: no service, but {line:?}")))
 }
 
-/// Everything of the session that the service leads.
+/// Returns the PIDs of all processes in the session of `leader`.
 fn session(leader: i32) -> Vec<i32> {
     let all = fs::read_dir("/proc").expect("processes").flatten();
     let pids = all.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
@@ -131,7 +133,7 @@ fn session(leader: i32) -> Vec<i32> {
     .collect()
 }
 
-/// Control groups that were made for a state directory.
+/// Returns the cgroups that were created for a run state directory.
 fn groups(dir: &Path) -> Vec<String> {
     let meta = fs::metadata(dir).expect("it stays");
     let name = format!("woodward-{:x}-{:x}", meta.dev(), meta.ino());
@@ -191,7 +193,7 @@ fn services_that_outlive_the_program_are_taken_over() {
     let (mut host, _) = start("stop", dir.path());
     assert!(host.wait().expect("it ends").success());
     assert!(!lives(third), "stopped");
-    // The program waits for the end of its keeper, which removes them, but not for ever.
+    // The keeper removes the cgroups as it exits, and the program waits only a limited time for that.
     wait::until("no control group is left", || groups(dir.path()).is_empty());
 }
 

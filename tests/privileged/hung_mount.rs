@@ -58,7 +58,7 @@ impl Share {
         self.server = Some(server);
     }
 
-    /// Does `umount -l`. Calls that already hang go on hanging.
+    /// Does `umount -l`. Calls that are already hanging continue to hang.
     fn detach(&self) {
         // SAFETY: the string outlives the call.
         unsafe { libc::umount2(c_path(self.directory.path()).as_ptr(), libc::MNT_DETACH) };

@@ -1,4 +1,4 @@
-//! sd_notify(3) from services that run as another user or in a sandbox.
+//! Tests of sd_notify(3) from services that run as another user or in a sandbox.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -15,7 +15,7 @@ fn whoever_a_service_is_or_becomes_it_is_heard() {
     let other = format!("user = \"nobody\"\nworking_directory = \"/\"\n{ready}");
     tree += &child("other", "say('READY=1')\ntime.sleep(1000)", &other);
     tree += &child("strict", "say('READY=1')\ntime.sleep(1000)", &format!("harden = \"strict\"\n{other}"));
-    // As daemons do that open their port as root: what it connects to, it finds as somebody else.
+    // This service drops root before it connects, like a daemon that needs root only to open its port.
     let became = "os.setgid(65534); os.setuid(65534)\nt = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)\n\
                       t.sendto(b'READY=1', '\\0' + a[1:] if a[0] == '@' else a)\ntime.sleep(1000)";
     tree += &child("becomes", became, ready);
@@ -37,7 +37,7 @@ fn services_are_heard_by_the_names_they_know_though_somebody_has_removed_them() 
     let mut tree = format!("id = \"t\"\n{}", service("plain", ""));
     let paths = ["t/plain", "t/other"];
     tree += &service("other", "user = \"nobody\"\nworking_directory = \"/\"");
-    // Everybody may enter: then they know a name beside the run state.
+    // With world-accessible directories, the services get a socket path next to the run state.
     fs::create_dir(bed.path().join("state")).expect("a directory");
     for open in [bed.path().join("state"), bed.path().to_owned()] {
         fs::set_permissions(open, Permissions::from_mode(0o755)).expect("it is ours");
@@ -52,7 +52,7 @@ fn services_are_heard_by_the_names_they_know_though_somebody_has_removed_them() 
         bed.wait("it to be removed", |_| remove().is_ok());
         bed.write("word", removed);
         for path in &paths {
-            bed.wait("what it says", |bed| bed.row(path)["status_text"] == removed);
+            bed.wait("the new status text", |bed| bed.row(path)["status_text"] == removed);
         }
     }
     assert_eq!(paths.iter().map(|path| bed.pid(path)).collect::<Vec<_>>(), before);

@@ -1,16 +1,17 @@
-//! What a service may use and do, looked at from inside one.
+//! Tests of resource limits and sandboxes, as seen from inside a service.
 
 use std::fs;
 use std::path::Path;
 
 use crate::support::bed::{Bed, kill, lives};
 
-/// A directory that private temporary directories do not hide.
+/// Creates a directory that a private `/tmp` does not hide.
 fn outside() -> tempfile::TempDir {
     tempfile::Builder::new().prefix("woodward-outside").tempdir_in("/var").expect("/var can be written")
 }
 
-/// One service `t/s` with these keys that runs a script and stays; the script's words are in the bed's output.
+/// Returns a tree with one service, `t/s`, that has these keys, runs the script and then sleeps. Its output
+/// goes to the harness's output.
 fn inside(keys: &str, script: &str) -> String {
     format!(
         "id = \"t\"\n[[child]]\nid = \"s\"\noutput = \"inherit\"\nready.log = \"that is all\"\n{keys}\n\
@@ -18,20 +19,20 @@ fn inside(keys: &str, script: &str) -> String {
     )
 }
 
-/// Waits until that service is up and all its words are in the bed's output, where a thread of its own writes them.
+/// Waits until the service is up and its whole output has arrived, which a separate thread writes.
 fn wait_until_said(bed: &Bed) {
     bed.wait_until_up();
-    bed.wait("all its words", |bed| bed.output().lines().any(|line| line == "t/s: that is all"));
+    bed.wait("the whole output", |bed| bed.output().lines().any(|line| line == "t/s: that is all"));
 }
 
-/// That service, and all its words are there.
+/// Starts a [`script_tree`] and waits until the script has run.
 fn said(keys: &str, script: &str) -> Bed {
     let bed = Bed::started(&inside(keys, script));
     wait_until_said(&bed);
     bed
 }
 
-/// What a line of the service's output says behind `start`.
+/// Returns the text after `start` in the first line of output that contains it.
 fn line(bed: &Bed, start: &str) -> String {
     let output = bed.output();
     let line = output.lines().find_map(|line| line.split_once(start));
@@ -112,7 +113,7 @@ fn limits_are_on_the_group_and_gone_with_woodward() {
                 let mut fields = line.splitn(3, ':').skip(1);
                 let (names, path) = (fields.next().unwrap_or_default(), fields.next().unwrap_or_default());
                 let base = if names.is_empty() { dir.to_path_buf() } else { dir.join(controller) };
-                // The limits of a generation are those of its path.
+                // The limits may be set on the cgroup of the service, one level above that of the generation.
                 for place in [path, path.rsplit_once('/').map_or("", |(above, _)| above)] {
                     let file = base.join(place.trim_start_matches('/')).join(file);
                     if file.components().any(|c| c.as_os_str() == "t")
@@ -131,7 +132,7 @@ fn limits_are_on_the_group_and_gone_with_woodward() {
     assert!(found.iter().all(|(_, file)| !file.exists()), "{found:?} are left");
 }
 
-/// Everything a script can find out, a line each.
+/// A script that prints what the sandbox allows, one finding per line.
 const LOOK: &str = "grep -E \"^(NoNewPrivs|Cap(Inh|Prm|Eff|Bnd|Amb)|Seccomp|Uid|Groups):\" /proc/self/status\n\
                     for f in /usr/x /etc/x /boot/x /var/x /tmp/x /var/tmp/x /run/x /dev/x; do \
                     if ( : > $f ) 2>/dev/null; then echo can write $f; fi; done\n\
@@ -139,8 +140,8 @@ const LOOK: &str = "grep -E \"^(NoNewPrivs|Cap(Inh|Prm|Eff|Bnd|Amb)|Seccomp|Uid|
                     echo in dev: $(ls /dev | tr \"\\n\" \" \")\n\
                     if ( : > /proc/sys/kernel/hostname ) 2>/dev/null; then echo can set the kernel; fi";
 
-/// What is mounted where a sandbox changes something, and in a directory of the test, as this process sees it. Elsewhere other
-/// tests have their containers, which come and go.
+/// Returns this process's mounts at the paths that a sandbox changes and below `dir`. Other mounts are
+/// ignored, because the containers of other tests add and remove them.
 fn mounts(dir: &Path) -> Vec<String> {
     let is_ours = |line: &&str| {
         let at = Path::new(line.split(' ').nth(4).expect("where it is mounted"));
@@ -271,7 +272,7 @@ fn what_fails_in_the_stage_is_a_failed_start_with_its_reason() {
         bed.wait("the failed start", |bed| bed.state("t/s") == "backoff");
         let row = bed.row("t/s");
         assert!(row["reason"].as_str().is_some_and(|reason| reason.contains(why)), "{row}\n{}", bed.output());
-        bed.wait("it to be told", |bed| bed.output().contains("start failed: "));
+        bed.wait("the failure to be reported", |bed| bed.output().contains("start failed: "));
         bed.stop();
     };
     check("read_only_paths = [\"/no/such\"]", "\"sleep\", \"9\"", "read-only path /no/such: No such file");
@@ -308,7 +309,7 @@ fn descriptors_numbers_and_limits_go_through_the_stage() {
     bed.stop();
 }
 
-/// Runs woodward as nobody.
+/// Runs woodward as the user `nobody`.
 fn unprivileged(tree: &str) -> Bed {
     let mut bed = Bed::new();
     std::os::unix::fs::chown(bed.path(), Some(65534), Some(65534)).expect("root runs this");
@@ -329,7 +330,7 @@ fn without_root_landlock_and_user_namespaces_do_what_they_can() {
             .expect("it is ours");
     }
     fs::set_permissions(dir.path(), mode).expect("it is ours");
-    // Another run of the tests on this machine has another one.
+    // The PID keeps concurrent test runs on this machine from sharing the file.
     let seen = format!("/tmp/woodward-unprivileged-{}", std::process::id());
     let script = format!(
         "( : > {path}/ro/x ) 2>/dev/null && echo wrote it\n: > {path}/rw/x && echo beside\n: > {seen}"
@@ -363,13 +364,13 @@ fn without_root_landlock_and_user_namespaces_do_what_they_can() {
     );
     bed.wait("the failed start", |bed| bed.state("t/s") == "backoff");
     assert!(bed.output().contains("only root can grant capabilities"), "{}", bed.output());
-    bed.wait("it to be told", |bed| {
+    bed.wait("the failure to be reported", |bed| {
         bed.output().contains("start failed: capabilities: Operation not permitted")
     });
     bed.stop();
 }
 
-/// What the kernel has as the limit of the memory of a service.
+/// Returns the memory limit of a service's cgroup.
 fn memory_limit(bed: &Bed, path: &str) -> String {
     let groups = fs::read_to_string(format!("/proc/{}/cgroup", bed.pid(path))).expect("the process runs");
     let v1 = groups.lines().find_map(|line| line.split_once(":memory:/"));

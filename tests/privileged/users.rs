@@ -35,9 +35,10 @@ fn the_socket_is_its_owners_and_strangers_are_refused() {
         fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("the owner may do that");
     };
     open(bed.path(), 0o755);
-    // The program itself may be where a stranger cannot go.
+    // The other user may not have access to the original binary.
     let copy = bed.path().join("woodward");
-    // Written by this process it could still be open in a child that another test has just forked, and not be executed.
+    // Use `cp`, because a process that another test forks could inherit our open file and make `exec` fail
+    // with ETXTBSY.
     assert!(Command::new("cp").arg(program()).arg(&copy).status().is_ok_and(|status| status.success()));
     let stranger = || {
         let mut command = Command::new("setpriv");
@@ -47,7 +48,7 @@ fn the_socket_is_its_owners_and_strangers_are_refused() {
     };
     let (code, text) = stranger();
     assert!(code == Some(77) && text.contains("it belongs to another user"), "{code:?} {text}");
-    // The daemon does not rely on the mode alone.
+    // The daemon also checks the peer's credentials, and does not rely on the file mode alone.
     open(&bed.socket(), 0o666);
     let (code, text) = stranger();
     assert!(code == Some(77) && text.contains("belongs to another user"), "{code:?} {text}");

@@ -1,4 +1,4 @@
-//! People are told what they must know of a single host: by a program, by a mail server, by a webhook.
+//! Tests of the alerts of a single host, sent through sendmail, SMTP and webhooks.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -10,11 +10,12 @@ use std::time::Duration;
 use crate::support::bed::{Bed, write_program};
 use crate::support::daemon::kill_the_daemon;
 
-/// Gives up at its second crash.
+/// A tree that gives up at its second crash. Its service crashes once the file `bad` exists.
 const TREE: &str = "id = \"t\"\nintensity = 1\n[[child]]\nid = \"a\"\nbackoff = false\n\
                     command = [\"sh\", \"-c\", \"while [ ! -e bad ]; do sleep 0.05; done; exit 7\"]\n";
 
-/// A server that passes on what it was sent; `talk` is its side of the conversation.
+/// Starts a mock server and returns its port and a channel of the received texts. `talk` handles one
+/// connection.
 fn server(talk: impl Fn(TcpStream) -> String + Send + 'static) -> (u16, Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let port = listener.local_addr().expect("it is bound").port();
@@ -28,12 +29,12 @@ fn server(talk: impl Fn(TcpStream) -> String + Send + 'static) -> (u16, Receiver
     (port, receiver)
 }
 
-/// What a mail server says to a client that wants no more than RFC 5321.
+/// Handles one connection as a minimal SMTP server (RFC 5321), and returns what the client sent.
 fn smtp(stream: TcpStream) -> String {
     smtp_but(stream, |_| None)
 }
 
-/// The same, with another answer to some lines.
+/// Like [`smtp`], but `answer` can override the reply to a line.
 fn smtp_but(mut stream: TcpStream, answer: impl Fn(&str) -> Option<&'static str>) -> String {
     let mut reader = BufReader::new(stream.try_clone().expect("a copy"));
     let mut say = |text: &str| drop(stream.write_all(format!("{text}\r\n").as_bytes()));
@@ -78,7 +79,7 @@ fn http(mut stream: TcpStream) -> String {
 }
 
 fn heard(receiver: &Receiver<String>, what: &str) -> String {
-    receiver.recv_timeout(Duration::from_secs(60)).unwrap_or_else(|_| panic!("{what} was told nothing"))
+    receiver.recv_timeout(Duration::from_secs(60)).unwrap_or_else(|_| panic!("{what} received nothing"))
 }
 
 #[test]
@@ -99,7 +100,7 @@ fn a_tree_that_gives_up_is_told_before_woodward_ends() {
         "{text}"
     );
     assert!(text.contains("\r\nDo:   "), "{text}");
-    // A server need not add what only `sendmail` does.
+    // woodward must supply these headers itself, because an SMTP server need not add them as `sendmail` does.
     let head =
         ["MAIL FROM:<w@site.test>", "\nDate: ", "\nMessage-ID: <", "\nTo: Operators <ops@site.test>\r\n"];
     head.iter().for_each(|words| assert!(text.contains(words), "{words:?} in {text}"));
@@ -121,13 +122,13 @@ fn an_address_that_is_refused_keeps_a_message_from_no_other() {
     bed.run(&["tree.toml"]);
     bed.wait_until_up();
     bed.write("bad", "");
-    while !heard(&mails, "whoever is there").contains("t gave up") {}
+    while !heard(&mails, "the mail server").contains("t gave up") {}
     assert_eq!(bed.wait_for_the_end().code(), Some(1));
 }
 
 #[test]
 fn who_has_a_message_does_not_get_it_again_with_those_who_were_to_wait() {
-    // Whoever has tried twice may come again.
+    // The server greylists one recipient for the first two attempts.
     let tries = AtomicUsize::new(0);
     let (mail, mails) = server(move |stream| {
         smtp_but(stream, |word| {

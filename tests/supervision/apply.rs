@@ -1,4 +1,4 @@
-//! Another plan for a tree that runs, with real processes: `apply`, `apply --dry-run` and SIGHUP.
+//! Tests of `apply`, `apply --dry-run` and SIGHUP with real processes.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use crate::support::bed::{Bed, kill};
 use crate::support::daemon::kill_the_daemon;
 use serde_json::Value;
 
-/// Generation and process of every worker that runs.
+/// Returns the generation and PID of every running service, by path.
 fn running(bed: &Bed) -> BTreeMap<String, (u64, i64)> {
     let rows = bed.status().into_iter().filter_map(|row| {
         let (path, pid) = (row["path"].as_str()?.to_owned(), row["pid"].as_i64()?);
@@ -21,14 +21,15 @@ fn forecast(bed: &Bed, args: &[&str]) -> Value {
     serde_json::from_str(first).expect("a line of JSON")
 }
 
-/// What a forecast says of a path: `stay`, `restart`, `start`, `stop`.
+/// Returns the action that a preview has for a path: `stay`, `restart`, `start` or `stop`.
 fn what<'f>(forecast: &'f Value, path: &str) -> &'f str {
     let of = |row: &&Value| row["path"] == path;
     let row = forecast["paths"].as_array().expect("paths").iter().find(of);
     row.and_then(|row| row["what"].as_str()).unwrap_or_else(|| panic!("no {path} in {forecast}"))
 }
 
-/// Applies a new text of the tree: a dry run first, which must touch nothing and foretell exactly what happens then.
+/// Applies a new tree file. It does a dry run first, which must change nothing and predict the result
+/// exactly.
 fn apply(bed: &Bed, tree: &str) -> Value {
     let file = bed.write("tree.toml", tree);
     let file = file.to_str().expect("a path in UTF-8");
@@ -65,8 +66,7 @@ fn tree(head: &str, children: &[String]) -> String {
     format!("id = \"t\"\n{head}\n{}", children.concat())
 }
 
-/// A child that holds up whoever stops it until there is a file `go` and this number. When it is ready it no longer minds
-/// SIGTERM.
+/// Returns a child that does not exit until the file `go<n>` exists. It ignores SIGTERM once it is ready.
 fn slow(n: u32) -> String {
     format!(
         "[[child]]\nid = \"slow\"\nshutdown = \"1h\"\nready.file = \"deaf\"\ncommand = [\"sh\", \"-c\", \
@@ -74,7 +74,7 @@ fn slow(n: u32) -> String {
     )
 }
 
-/// What the main process of a path runs. While it is being executed nobody can say that yet.
+/// Returns the command line of a service's main process. It is empty while the process is still in `exec`.
 fn runs(bed: &Bed, path: &str) -> String {
     let line = std::fs::read(format!("/proc/{}/cmdline", bed.pid(path))).unwrap_or_default();
     String::from_utf8_lossy(&line).replace('\0', " ").trim().to_owned()
@@ -85,10 +85,10 @@ fn unchanged_children_keep_their_processes_whatever_comes_and_goes() {
     let [a, b, c, d] = ["a", "b", "c", "d"].map(|id| sleeper(id, 1000));
     let bed = Bed::up(&tree("", &[a.clone(), b.clone(), c.clone()]));
     let (first, last) = (bed.pid("t/a"), bed.pid("t/c"));
-    // One goes, one comes, the order turns round.
+    // Remove one child, add one, and reverse the order.
     let foretold = apply(&bed, &tree("", &[c.clone(), d.clone(), a.clone()]));
     assert_eq!((what(&foretold, "t/b"), what(&foretold, "t/d")), ("stop", "start"));
-    // A rename is one that goes and one that comes.
+    // A rename is a removal plus an addition.
     let foretold = apply(&bed, &tree("intensity = 9", &[c, sleeper("e", 1000), a]));
     assert_eq!((what(&foretold, "t/d"), what(&foretold, "t/e")), ("stop", "start"));
     assert_eq!((bed.pid("t/a"), bed.pid("t/c")), (first, last));
@@ -147,13 +147,13 @@ fn sighup_does_the_same_and_says_what_is_wrong() {
     let before = running(&bed);
     bed.write("tree.toml", "id = 3");
     kill(bed.daemon(), libc::SIGHUP);
-    bed.wait("the error to be said", |bed| bed.output().contains("nothing was changed"));
+    bed.wait("the error message", |bed| bed.output().contains("nothing was changed"));
     assert_eq!(running(&bed), before);
     bed.write("tree.toml", &tree("", &[sleeper("a", 1000), sleeper("b", 1001)]));
     kill(bed.daemon(), libc::SIGHUP);
-    bed.wait("b to run anew", |bed| running(bed).get("t/b").is_some_and(|b| *b != before["t/b"]));
+    bed.wait("b to restart", |bed| running(bed).get("t/b").is_some_and(|b| *b != before["t/b"]));
     assert_eq!(running(&bed)["t/a"], before["t/a"]);
-    bed.wait("it to be said", |bed| bed.output().contains("applied t: stay 1, restart 1, start 0, stop 0"));
+    bed.wait("the summary", |bed| bed.output().contains("applied t: stay 1, restart 1, start 0, stop 0"));
     bed.stop();
 }
 
@@ -168,9 +168,9 @@ fn who_reloads_after_a_change_of_the_settings_is_told_what_takes_it_up() {
     bed.settings("history_keep = 9\n");
     kill(bed.daemon(), libc::SIGHUP);
     let told = "changed settings are not in effect yet: history_keep; run woodward upgrade to apply them";
-    bed.wait("a word about it", |bed| bed.output().contains(told));
+    bed.wait("the warning", |bed| bed.output().contains(told));
     bed.ask(&["upgrade"]);
-    assert!(!bed.ask(&["settings"]).contains("  now  "), "it goes by them");
+    assert!(!bed.ask(&["settings"]).contains("  now  "), "the new settings are in effect");
     assert_eq!(running(&bed), before);
     bed.stop();
 }
@@ -244,7 +244,7 @@ fn a_later_apply_replaces_what_an_earlier_one_has_not_done() {
     let paths: Vec<String> = running(&bed).into_keys().collect();
     assert_eq!(paths, ["t/a", "t/slow", "t/z"]);
     assert_ne!(bed.pid("t/a"), a);
-    assert!(!bed.output().contains("t/y started"), "what was replaced was done");
+    assert!(!bed.output().contains("t/y started"), "a superseded apply was carried out");
     bed.write("go2", "");
     bed.stop();
 }
@@ -279,7 +279,7 @@ fn an_apply_that_the_daemon_did_not_survive_is_finished_by_the_next_one() {
     assert_eq!(running(&bed)["t/b"], before["t/b"]);
     kill_the_daemon(&bed);
     bed.write("go1", "");
-    bed.wait("b to run anew", |bed| running(bed).get("t/b").is_some_and(|b| *b != before["t/b"]));
+    bed.wait("b to restart", |bed| running(bed).get("t/b").is_some_and(|b| *b != before["t/b"]));
     bed.wait("x to run", |bed| running(bed).contains_key("t/x"));
     assert_eq!(running(&bed)["t/a"], before["t/a"]);
     bed.wait("the new command", |bed| runs(bed, "t/b") == "sleep 1001");
@@ -296,7 +296,7 @@ fn a_fresh_run_restarts_what_it_finds_running_something_else() {
     let file = bed.write("tree.toml", &tree("", &[sleeper("a", 1000), sleeper("b", 1001)]));
     bed.run(&[file.as_os_str()]);
     bed.wait("the new daemon to answer", |bed| bed.client(&["status", "--json"]).status.success());
-    bed.wait("b to run anew", |bed| running(bed).get("t/b").is_some_and(|b| *b != before["t/b"]));
+    bed.wait("b to restart", |bed| running(bed).get("t/b").is_some_and(|b| *b != before["t/b"]));
     assert_eq!(running(&bed)["t/a"], before["t/a"]);
     bed.stop();
 }
@@ -359,7 +359,7 @@ fn a_pool_serves_while_another_plan_is_applied_and_what_a_person_is_to_start_wai
     let file = file.to_str().expect("a path of letters");
     assert_eq!(bed.ask(&["apply", "--dry-run", file]).matches("one at a time").count(), 3);
     bed.ask(&["apply", file]);
-    // Of the three never two were away: each stopped when the one before was ready.
+    // At most one worker is down at a time: each stops only after the previous one is ready.
     let events = bed.ask(&["events", "--json"]);
     let mut away = 0;
     let mut restarted = 0;
@@ -391,7 +391,7 @@ fn limits_are_set_while_a_service_runs_and_hold_for_later_daemons_and_applies_as
     let layer = bed.read("tree.d/99-set.toml");
     assert!(layer.contains("memory_max = \"64M\"") && !layer.contains("cpu_weight"), "{layer}");
     assert!(!shown(&bed).contains("set at runtime"), "{}", shown(&bed));
-    assert_eq!((bed.pid("t/a"), bed.generation("t/a")), run, "nobody restarts");
+    assert_eq!((bed.pid("t/a"), bed.generation("t/a")), run, "the service does not restart");
     for (wrong, output) in [
         (["t/a", "command=x"], "cannot set t/a: `command` cannot change while a service runs"),
         (["t", "memory_max=1G"], "a tree has no limits of its own"),
@@ -418,7 +418,7 @@ fn an_apply_is_undone_and_the_undo_too() {
     bed.wait("the old one", |bed| runs(bed, "t/a") == "sleep 1000");
     crate::support::daemon::kill_the_daemon(&bed);
     bed.wait_until_up();
-    assert_eq!(runs(&bed, "t/a"), "sleep 1000", "whatever lies on the disk");
+    assert_eq!(runs(&bed, "t/a"), "sleep 1000", "the undo stays in effect although the file differs");
     bed.ask(&["apply", "--undo"]);
     bed.wait("the new one again", |bed| runs(bed, "t/a") == "sleep 1001");
     assert_eq!(bed.pid("t/b"), other);

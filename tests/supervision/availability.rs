@@ -1,4 +1,4 @@
-//! How much of the time a tree was up, from what was recorded about real processes.
+//! Tests of the availability report, computed from the events of real processes.
 
 use serde_json::Value;
 
@@ -9,7 +9,7 @@ fn tree() -> String {
     format!("id = \"t\"\nstrategy = \"rest_for_one\"\nintensity = 1000\n{}{}", child("a"), child("b"))
 }
 
-/// The figures of one path.
+/// Returns the report's row for one path.
 fn figures(text: &str, path: &str) -> Value {
     let found: Value = serde_json::from_str(text).expect("availability --json is JSON");
     let rows = found[0]["rows"].as_array().expect("rows are an array").clone();
@@ -38,7 +38,7 @@ fn crashes_count_and_stops_by_hand_do_not() {
     let text = bed.ask(&["availability"]);
     assert!(text.starts_with("t: ") && text.lines().all(|line| line.chars().count() <= 80), "{text}");
 
-    // The histories tell the same without a daemon, and say that none runs.
+    // Without a daemon, the history gives the same report, and the exit code shows that no daemon is running.
     kill(bed.daemon(), libc::SIGTERM);
     bed.wait_for_the_end();
     let state = state.to_str().expect("a path in UTF-8");

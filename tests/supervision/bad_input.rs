@@ -1,4 +1,5 @@
-//! Bad input and bad luck: each gets a clear error or a defined behaviour; nothing is half started, nothing is orphaned.
+//! Tests of invalid input and resource failures. Each must lead to a clear error or a defined behaviour, with
+//! nothing half started or orphaned.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -11,7 +12,7 @@ use std::time::Duration;
 use crate::support::bed::{Bed, kill, lives};
 use crate::support::daemon::{daemon_pid, kill_the_daemon};
 
-/// A tree of one service.
+/// Returns a tree with one service that has these keys.
 fn tree(keys: &str) -> String {
     format!("id = \"t\"\n[[child]]\nid = \"s\"\n{keys}\n")
 }
@@ -20,8 +21,7 @@ fn sleeper() -> String {
     tree(r#"command = ["sleep", "1000"]"#)
 }
 
-/// Runs `woodward run ARGS` to its end, which must be an error with this code that contains these texts, and must have
-/// started nothing.
+/// Runs `woodward run ARGS` and checks that it fails with this exit code and prints all of `texts`.
 fn check_refused(bed: &Bed, args: &[&str], code: i32, texts: &[&str]) {
     let places = ["sock", "state"].map(|name| bed.path().join(name).to_str().expect("UTF-8").to_owned());
     let mut all = vec!["run"];
@@ -185,7 +185,7 @@ fn a_full_disk_behind_its_own_messages_ends_no_woodward() {
     bed.run(&[file.as_os_str()]);
     bed.wait_until_up();
     let before = bed.pid("t/s");
-    // The keeper has something to say of this.
+    // This makes the keeper write a message.
     kill_the_daemon(&bed);
     bed.wait_until_up();
     assert_eq!(bed.pid("t/s"), before);
@@ -221,7 +221,7 @@ fn sigterm_in_the_first_milliseconds_leaves_nothing() {
         sleep(Duration::from_millis(milliseconds));
         kill(bed.daemon(), libc::SIGTERM);
         let status = bed.wait_for_the_end();
-        // Killed by the signal itself: before the first line of the program, so nothing was started.
+        // The signal may kill woodward before it has set up its handlers, in which case nothing was started.
         use std::os::unix::process::ExitStatusExt;
         assert!(
             status.code() == Some(0) || status.signal() == Some(libc::SIGTERM),

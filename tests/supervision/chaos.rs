@@ -1,10 +1,11 @@
-//! Harm to live trees, by a seed: nobody is left behind, nothing runs twice, and `why` explains it all.
+//! Tests of `woodward chaos`. After seeded faults, no process may be left behind or run twice, and `why` must
+//! explain every fault.
 
 use serde_json::Value;
 
 use crate::support::bed::{Bed, lives};
 
-/// Services that end at once and services that have children of their own, in groups that go along with each other.
+/// Returns a tree with single-process services, a service with child processes, and a restart group.
 fn tree(root: &str) -> String {
     let quick = "backoff = { immediate = 1000 }\n";
     let alone = |id: &str| format!("id = {id:?}\ncommand = [\"sleep\", \"1000\"]\n{quick}");
@@ -26,7 +27,7 @@ fn started(root: &str, setting: &str) -> Bed {
     bed
 }
 
-/// A run of it: what it says, and that it found nothing broken.
+/// Runs `woodward chaos`, checks that it found nothing broken, and returns its report.
 fn chaos(bed: &Bed, args: &[&str]) -> Value {
     let out = bed.client(&[&["chaos", "t", "--json", "--patience", "60s"], args].concat());
     let text = String::from_utf8_lossy(&out.stdout);
@@ -44,7 +45,7 @@ fn faults(report: &Value) -> &Vec<Value> {
 fn chaos_breaks_nothing_where_crashes_restart_by_list() {
     let bed = started("strategy = \"rest_for_one\"", "chaos=on");
     let report = chaos(&bed, &["--seed", "7", "--for", "6s", "--rate", "5/s"]);
-    // One fault at a time: where restarts are slow, one run has few.
+    // Faults are injected one at a time, so a run on a slow machine may have too few.
     let (mut seed, mut all) = (7, faults(&report).clone());
     let is_enough =
         |all: &[Value]| all.len() > 2 && all.iter().any(|fault| fault["restarted"].as_u64() > Some(1));
@@ -69,7 +70,7 @@ fn chaos_breaks_nothing_where_crashes_restart_by_dependencies_and_the_daemon_die
     let facts = bed.ask(&["events", "--json"]);
     assert!(
         facts.contains("\"fault\":\"daemon\""),
-        "what the daemon did last is known to the next one: {facts}"
+        "the next daemon has the last event of the killed one: {facts}"
     );
     assert!(faults(&report).iter().any(|fault| fault["restarted"].as_u64() > Some(0)), "{report}");
     bed.stop();
@@ -106,7 +107,7 @@ fn what_is_stopped_goes_on_though_chaos_and_daemon_were_killed() {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
         stat.rsplit(')').next().unwrap_or_default().trim().chars().next()
     };
-    // As chaos does, and then is not there any more.
+    // Call the API directly, like a `woodward chaos` that is killed right after its request.
     let ask = |query: &str| {
         let socket = bed.socket();
         let out = std::process::Command::new("curl")

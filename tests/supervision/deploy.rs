@@ -108,7 +108,7 @@ fn undo_leaves_alone_the_instances_that_a_failed_apply_did_not_reach() {
     bed.stop();
 }
 
-/// A migration and a pool behind it. `more` is added to the migration.
+/// Returns a tree with a migration and a pool that starts after it. `more` is added to the migration's keys.
 fn with_migration(more: &str) -> String {
     format!(
         r#"

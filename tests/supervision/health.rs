@@ -1,12 +1,12 @@
-//! Health of real processes: a hang is found and decided, starvation gets one grace period, and what relies on a dead
-//! service is left alone. Times are short here, and waited for without a limit of their own.
+//! Tests of health checks with real processes: hung services are restarted, starved services get one grace
+//! period, and checks are suspended while a dependency is down.
 
 use serde_json::Value;
 
 use crate::support::bed::{Bed, free_port, kill};
 use crate::support::daemon::{daemon_pid, kill_the_daemon};
 
-/// A service that answers each connection on `port`; a stopped one leaves the askers without an answer.
+/// Returns a service that answers HTTP requests on `port`. If it is paused, its clients get no response.
 fn server(id: &str, port: u16, keys: &str) -> String {
     let text = format!(
         "import socketserver\nclass H(socketserver.BaseRequestHandler):\n    def handle(self):\n        \
@@ -20,7 +20,7 @@ fn server(id: &str, port: u16, keys: &str) -> String {
     )
 }
 
-/// The facts of this kind about a path.
+/// Returns the events of this kind for a path.
 fn facts(bed: &Bed, path: &str, kind: &str) -> Vec<Value> {
     let output = bed.client(&["events", "--json", path]);
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -28,10 +28,11 @@ fn facts(bed: &Bed, path: &str, kind: &str) -> Vec<Value> {
     all.filter(|fact| fact["path"] == path && fact["kind"] == kind).collect()
 }
 
-/// One that is only slow has six seconds, which is what a hang costs here.
+/// A health check that detects a hang in about six seconds, which leaves enough time for a service that is
+/// merely slow.
 const OFTEN: &str =
     "health = { every = \"200ms\", timeout = \"2s\", misses = 3, shutdown = \"brutal_kill\" }";
-/// For one that is never to be found hanging.
+/// A timeout for services that must never be found unhealthy.
 const PATIENT: &str = "health.timeout = \"1m\"";
 
 #[test]
@@ -47,11 +48,11 @@ fn what_hangs_is_sick_and_exactly_its_group_restarts() {
     let [a, b, c] = ["t/a", "t/b", "t/c"].map(|path| bed.pid(path));
     bed.wait("some good answers", |bed| bed.row("t/b")["health"]["good"].as_u64() > Some(2));
     kill(b, libc::SIGSTOP);
-    bed.wait("b and c to be others", |bed| {
+    bed.wait("b and c to restart", |bed| {
         bed.row("t/b")["restarts"] == 1 && bed.row("t/c")["restarts"] == 1
     });
     bed.wait_until_up();
-    assert_eq!(bed.pid("t/a"), a, "a stands before b and stays");
+    assert_eq!(bed.pid("t/a"), a, "a starts before b, so it keeps running");
     assert!(bed.pid("t/b") != b && bed.pid("t/c") != c);
     let sick = facts(&bed, "t/b", "sick");
     assert_eq!(sick.len(), 1);
@@ -87,7 +88,7 @@ fn what_is_stopped_hangs_though_the_kernel_accepts_for_it() {
 #[test]
 fn what_is_after_a_dead_service_is_not_asked_until_it_is_back() {
     let ports = [free_port(), free_port()];
-    // c answers only as long as a does, as a client of it would.
+    // The health check of b probes a, so it fails while a is down, as a client of a would.
     let tree = format!(
         "id = \"t\"\norder = \"dependencies\"\nintensity = 50\n{}{}",
         server("a", ports[0], ""),
@@ -104,20 +105,21 @@ fn what_is_after_a_dead_service_is_not_asked_until_it_is_back() {
     let b = bed.pid("t/b");
     bed.wait("some good answers", |bed| bed.row("t/b")["health"]["good"].as_u64() > Some(2));
     assert!(bed.client(&["stop", "t/a"]).status.success());
-    bed.wait("b to be left alone", |bed| bed.row("t/b")["health"]["waits_for"] == "t/a");
+    bed.wait("the checks of b to be suspended", |bed| bed.row("t/b")["health"]["waits_for"] == "t/a");
     let asked = bed.row("t/b")["health"]["asked"].clone();
     let suspended = facts(&bed, "t/b", "suspended");
     assert_eq!(suspended[0]["text"], "health checks are suspended while t/a is not up");
     assert!(bed.client(&["start", "t/a"]).status.success());
-    bed.wait("b to be asked again", |bed| bed.row("t/b")["health"]["asked"].as_u64() > asked.as_u64());
+    bed.wait("b to be checked again", |bed| bed.row("t/b")["health"]["asked"].as_u64() > asked.as_u64());
     let count = |kind| facts(&bed, "t/b", kind).len();
     assert_eq!((count("suspended"), count("resumed"), count("sick")), (1, 1, 0));
     assert_eq!(bed.pid("t/b"), b);
     bed.stop();
 }
 
-/// A service that says `WATCHDOG=1` all the time and counts that in the file `beats`; in its generation g it falls silent
-/// when there is a file `mute-g`, and says `WATCHDOG=trigger` when there is a file `trigger-g`.
+/// Returns a service that sends `WATCHDOG=1` continuously and writes the count to the file `beats`.
+/// Generation `g` goes silent when the file `mute-g` exists, and sends `WATCHDOG=trigger` when `trigger-g`
+/// exists.
 fn fed(id: &str, keys: &str) -> String {
     let text = "import os, socket, time\n\
          s = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)\n\
@@ -154,7 +156,7 @@ fn a_watchdog_that_is_not_fed_ends_its_service() {
     bed.write(&format!("mute-{first}"), "");
     bed.wait("another one", |bed| bed.generation("t/s") > first);
     let sick = facts(&bed, "t/s", "sick");
-    // On a busy machine it has had a grace period, and that is told, too.
+    // On a busy machine, the text also mentions a grace period.
     let text = sick[0]["text"].as_str().unwrap_or_default();
     assert!(text.starts_with("its health check failed: no WATCHDOG=1 within 3s"), "{text}");
     bed.wait("signs of life again", |bed| bed.row("t/s")["health"]["good"].as_u64() > Some(3));
@@ -174,12 +176,12 @@ fn a_daemon_that_did_not_run_blames_no_service() {
     let daemon = daemon_pid(&bed).expect("a daemon runs");
     let before = beats(&bed);
     kill(daemon, libc::SIGSTOP);
-    // More than three seconds, by the clock of the service.
-    bed.wait("many words that nobody hears", |bed| beats(bed) > before + 65);
+    // Wait for more than three seconds, as measured by the service.
+    bed.wait("many keep-alives while the daemon is paused", |bed| beats(bed) > before + 65);
     kill(daemon, libc::SIGCONT);
     let good = || bed.row("t/s")["health"]["good"].as_u64().unwrap_or(0);
     let heard = good();
-    bed.wait("signs of life that are heard again", |_| good() > heard + 20);
+    bed.wait("keep-alives to be received again", |_| good() > heard + 20);
     assert_eq!(facts(&bed, "t/s", "sick").len(), 0);
     assert_eq!(bed.row("t/s")["restarts"], 0);
     bed.stop();
@@ -187,7 +189,7 @@ fn a_daemon_that_did_not_run_blames_no_service() {
 
 #[test]
 fn a_starved_service_gets_one_grace_period_as_root() {
-    // It falls silent and has a hog beside it in its control group: four times as many as there are processors.
+    // The service stops updating its file, and runs four busy loops per CPU in its cgroup.
     let text = "import multiprocessing, os, time\n\
          def spin():\n    os.nice(19)\n    while True: pass\n\
          for _ in range(4 * os.cpu_count()): multiprocessing.Process(target=spin, daemon=True).start()\n\

@@ -1,4 +1,5 @@
-//! More services than the keeper starts at a time: each gets its turn, within the descriptors that there are.
+//! Tests with more services than the keeper starts at a time. All of them must start without exceeding the
+//! descriptor limit.
 
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
@@ -6,12 +7,12 @@ use std::process::{Child, Command, Stdio};
 use crate::support::bed::{Bed, kill};
 use crate::support::daemon::daemon_pid;
 
-/// So many services, as tables of this name.
+/// Returns this many services, as TOML tables with the name `table`.
 fn sleepers(table: &str, services: usize) -> String {
     (0..services).map(|n| format!("[[{table}]]\nid = \"s{n}\"\ncommand = [\"sleep\", \"1000\"]\n")).collect()
 }
 
-/// So many services beside each other, with these keys each.
+/// Returns a tree of this many independent services, each with these keys.
 fn tree(services: usize, keys: &str) -> String {
     let children = sleepers("child", services);
     format!(
@@ -19,18 +20,19 @@ fn tree(services: usize, keys: &str) -> String {
     )
 }
 
-/// It has so many descriptors, and cannot get more though it is root.
+/// Limits a command to `most` descriptors, in a way that even root cannot raise.
 fn with_descriptors(command: &mut Command, most: u64) -> &mut Command {
     const CAP_SYS_RESOURCE: libc::c_ulong = 24;
     let limit = move || {
-        // SAFETY: plain calls. Who may not drop the capability does not have it.
+        // SAFETY: these are plain system calls with valid arguments. A process that cannot drop the
+        // capability does not have it.
         unsafe {
             libc::prctl(libc::PR_CAPBSET_DROP, CAP_SYS_RESOURCE, 0, 0, 0);
             libc::setrlimit(libc::RLIMIT_NOFILE, &libc::rlimit { rlim_cur: most, rlim_max: most });
         }
         Ok(())
     };
-    // SAFETY: it makes system calls and nothing else.
+    // SAFETY: the closure only makes system calls, which is safe between fork and exec.
     unsafe { command.pre_exec(limit) }
 }
 
@@ -58,7 +60,8 @@ fn services_and_their_commands_that_all_start_at_once_need_no_more_descriptors_t
     assert_eq!(wrong, None);
 }
 
-/// So many services below `t/many` have run once and are stopped, and so is the keeper: it takes no orders until SIGCONT.
+/// Starts and stops this many services below `t/many`, and then pauses the keeper, which handles no requests
+/// until SIGCONT.
 fn stopped_for_a_start(services: usize) -> Bed {
     let head = "id = \"t\"\n[[child]]\nid = \"many\"\norder = \"dependencies\"\n";
     let bed = Bed::up(&(head.to_owned() + &sleepers("child.child", services)));
@@ -67,7 +70,7 @@ fn stopped_for_a_start(services: usize) -> Bed {
     bed
 }
 
-/// A verb for `t/many` that is not waited for.
+/// Runs a command on `t/many` without waiting for it.
 fn ask(bed: &Bed, verb: &str) -> Child {
     bed.command()
         .args([verb, "t/many"])
@@ -88,7 +91,7 @@ fn who_waits_for_its_turn_and_is_stopped_never_starts() {
     let mut start = ask(&bed, "start");
     bed.wait("all to be starting", |bed| starting(bed) > SERVICES);
     let mut stop = ask(&bed, "stop");
-    bed.wait("the stop to be heard", |bed| starting(bed) < SERVICES);
+    bed.wait("the stop to take effect", |bed| starting(bed) < SERVICES);
     kill(bed.daemon(), libc::SIGCONT);
     assert!(stop.wait().expect("it ends").success());
     start.wait().expect("it ends");

@@ -1,4 +1,4 @@
-//! sd_notify(3) between real services and woodward: who is heard, and what comes of each line.
+//! Tests of sd_notify(3) with real services: which senders are accepted, and the effect of each message.
 
 use std::process::Command;
 
@@ -7,7 +7,8 @@ use serde_json::Value;
 use crate::support::bed::{Bed, kill, lives};
 use crate::support::daemon::kill_the_daemon;
 
-/// Python text of a service that can `say` something, with descriptors or without, and wait for a file.
+/// The Python prelude of a test service. `say` sends a message, optionally with descriptors, and `wait` waits
+/// for a file.
 const SERVICE: &str = "\
 import os, signal, socket, sys, time
 a = os.environ['NOTIFY_SOCKET']
@@ -18,7 +19,7 @@ def wait(name):
     while not os.path.exists(name): time.sleep(0.01)
 ";
 
-/// A child that runs this after [`SERVICE`], by a program that every user may execute.
+/// Returns a child that runs `text` after [`SERVICE`], with an interpreter that every user may execute.
 pub fn child(id: &str, text: &str, keys: &str) -> String {
     format!(
         "[[child]]\nid = {id:?}\ncommand = [\"/usr/bin/python3\", \"-c\", {:?}]\n{keys}\n",
@@ -50,14 +51,14 @@ fn who_asks_for_more_time_has_it_and_ends_in_its_own() {
                 say('EXTEND_TIMEOUT_USEC=60000000')\ntime.sleep(3.3)\nsay('READY=1')\n\
                 while True: time.sleep(1000)";
     let keys = "ready = { notify = true, within = \"3s\" }\nshutdown = \"3s\"";
-    // A service that has not even asked when its time is over is tried again: on a busy machine more than once.
+    // On a busy machine, the service may time out before it has asked for more time, so it must be retried.
     let bed = Bed::up(&format!("id = \"t\"\nintensity = 1000\n{}backoff = false\n", child("s", text, keys)));
     for _ in 0..5 {
         bed.ask(&["stop", "t/s"]);
         if bed.path().join("asked").exists() {
             break;
         }
-        // The same for its end.
+        // The same can happen at its stop, so start it and try again.
         bed.client(&["start", "t/s"]);
         bed.wait_until_up();
     }
@@ -67,7 +68,7 @@ fn who_asks_for_more_time_has_it_and_ends_in_its_own() {
 
 #[test]
 fn a_service_that_replaces_itself_goes_on_and_ends_as_the_one_that_follows() {
-    // The first process ends as soon as the second has spoken for both.
+    // The first process exits as soon as the second has sent `MAINPID=` and `READY=1`.
     let text = "if os.fork() == 0:\n    say(f'MAINPID={os.getpid()}\\nREADY=1'); open('next', 'w').close()\n    \
                 time.sleep(1000)\nwait('next'); os.remove('next')\nsys.exit(3)";
     let bed = Bed::up(&format!("id = \"t\"\n{}", child("s", text, "ready = { notify = true }")));
@@ -123,7 +124,7 @@ fn why_a_service_fails_is_told_in_its_own_words() {
     bed.stop();
 }
 
-/// Says why it fails and has ended, before anybody can have looked at it.
+/// A service that reports an error and exits before woodward can inspect the sender.
 const QUICK: &str = r#"
 #include <stddef.h>
 #include <stdlib.h>

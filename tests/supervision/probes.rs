@@ -1,4 +1,4 @@
-//! What probes send, what they accept, and where their output goes.
+//! Tests of the requests that probes send, the responses they accept, and the handling of their output.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};

@@ -1,15 +1,15 @@
-//! Readiness: started is not yet ready. Each service here waits for the file `go` before it makes its condition true.
+//! Tests of readiness conditions. Each service waits for the file `go` before it meets its condition.
 
 use crate::support::bed::{Bed, free_port};
 
-/// A tree in which `s` has this command and this condition, and `next` comes after it.
+/// Returns a tree in which `s` has this command and this readiness condition, and `next` starts after it.
 fn tree(command: &str, ready: &str) -> String {
     format!(
         "id = \"t\"\n[[child]]\nid = \"s\"\ncommand = {command}\nready = {{ {ready} }}\n[[child]]\nid = \"next\"\ncommand = [\"sleep\", \"1000\"]\n"
     )
 }
 
-/// Shell text after the file `go` is there.
+/// Returns a command that runs this shell code once the file `go` exists.
 fn shell(then: &str) -> String {
     format!(
         "[\"sh\", \"-c\", {:?}]",
@@ -17,7 +17,7 @@ fn shell(then: &str) -> String {
     )
 }
 
-/// Python text after the file `go` is there.
+/// Returns a command that runs this Python code once the file `go` exists.
 fn python(then: &str) -> String {
     let text = format!(
         "import os, socket, sys, time\nwhile not os.path.exists('go'): time.sleep(0.01)\n{then}\ntime.sleep(1000)\n"

@@ -1,11 +1,11 @@
-//! Services under the rules of the tree: who starts and stops in which order, who restarts with whom, what runs around a
-//! service.
+//! Tests of start and stop order, restart strategies, hooks and the environment of services.
 
 use std::os::unix::process::CommandExt;
 
 use crate::support::bed::{Bed, kill, lives};
 
-/// A service that notes its start and its stop in the file `log` and is ready when it has. It has time for that.
+/// Returns a service that logs its start and stop to the file `log`, and is ready once it has logged its
+/// start. Its shutdown timeout is generous.
 fn noting(id: &str) -> String {
     let script = format!(
         "trap 'echo -{id} >> log; exit 0' TERM; echo +{id} >> log; touch {id}.up; while :; do sleep 1000 & wait; done"
@@ -186,7 +186,7 @@ fn whoever_started_woodward_is_told_when_all_is_up_and_when_it_stops() {
     woodward.env("NOTIFY_SOCKET", &address).arg("run").arg(file).arg("--socket").arg(bed.socket());
     let mut woodward =
         woodward.arg("--state").arg(bed.path().join("state")).spawn().expect("the program can be started");
-    // How many are up may be told before or after all are.
+    // The status message may arrive before or after `READY=1`, so all messages are collected.
     let mut all = String::new();
     let mut heard = |wanted: &str| {
         let mut buffer = [0; 4096];
@@ -234,7 +234,7 @@ fn a_low_soft_limit_of_descriptors_is_the_services_and_not_woodwards() {
     let tree = format!("id = \"t\"\n{}", (0..SERVICES).map(child).collect::<String>());
     let file = bed.write("tree.toml", &tree);
     bed.run_with(&[file], |command| {
-        // SAFETY: one system call between fork and exec.
+        // SAFETY: the closure only makes system calls, which is safe between fork and exec.
         unsafe {
             command.pre_exec(|| {
                 let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
@@ -261,7 +261,7 @@ fn where_there_are_too_few_descriptors_starts_fail_and_the_daemon_lives() {
     let tree = format!("id = \"t\"\nintensity = 100000\n{}", (0..150).map(child).collect::<String>());
     let file = bed.write("tree.toml", &tree);
     bed.run_with(&[file], |command| {
-        // SAFETY: one system call between fork and exec.
+        // SAFETY: the closure only makes a system call, which is safe between fork and exec.
         unsafe {
             command.pre_exec(|| {
                 let limit = libc::rlimit { rlim_cur: 300, rlim_max: 300 };
@@ -270,7 +270,7 @@ fn where_there_are_too_few_descriptors_starts_fail_and_the_daemon_lives() {
             })
         }
     });
-    // Who may raise the hard limit has enough.
+    // No start needs to fail, because a privileged woodward raises the hard limit.
     bed.wait("all to have been tried", |bed| {
         let tried = |row: &serde_json::Value| row["state"] != "waiting" && row["state"] != "starting";
         bed.client(&["status", "--json"]).status.success() && bed.status().iter().skip(1).all(tried)
@@ -279,7 +279,8 @@ fn where_there_are_too_few_descriptors_starts_fail_and_the_daemon_lives() {
     bed.stop();
 }
 
-/// What a process finds in its environment, byte for byte. While a program is being executed nobody can read that yet.
+/// Returns the environment of a service's process as raw bytes. It waits, because the environment cannot be
+/// read during `exec`.
 fn environment(bed: &Bed, path: &str) -> Vec<Vec<u8>> {
     let file = format!("/proc/{}/environ", bed.pid(path));
     let read = || -> Vec<Vec<u8>> {

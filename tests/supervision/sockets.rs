@@ -1,4 +1,4 @@
-//! Sockets that woodward opens and keeps: whoever connects is served or waits, and is never refused.
+//! Tests of socket activation. Clients are served or queued, and are not refused while a service restarts.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -12,17 +12,18 @@ use std::time::Duration;
 use crate::support::bed::{Bed, free_port, kill};
 use crate::support::daemon::kill_the_daemon;
 
-/// An address nobody has.
+/// Returns an unused local address.
 fn free_address() -> SocketAddr {
     (Ipv4Addr::LOCALHOST, free_port()).into()
 }
 
-/// Answers each connection at descriptor 3 with its process id and ends after `connections` of them (0: never).
+/// Returns the command of a server that answers each connection on descriptor 3 with its PID. It exits after
+/// `connections` connections, or never if that is 0.
 fn server(connections: u32) -> String {
     server_after("", connections)
 }
 
-/// The same, after these lines of Python.
+/// Like [`server`], but runs the Python code `first` before it serves.
 fn server_after(first: &str, connections: u32) -> String {
     let script = format!(
         "{first}import os, socket\n\
@@ -39,7 +40,7 @@ fn server_after(first: &str, connections: u32) -> String {
     format!("command = [\"python3\", \"-c\", '''{script}''']\n")
 }
 
-/// Connects and reads the answer.
+/// Connects to a [`server`] and returns the PID that it sends.
 fn ask(address: SocketAddr) -> std::io::Result<i32> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(Duration::from_secs(60)))?;
@@ -98,7 +99,7 @@ fn no_connection_is_refused_across_restarts_and_the_death_of_the_daemon() {
             while !over.load(Ordering::Relaxed) {
                 match TcpStream::connect(address) {
                     Ok(mut stream) => {
-                        // What the dead one had accepted is lost, as it is with any server.
+                        // A connection that the killed process had accepted is lost, as with any server.
                         let mut text = String::new();
                         let _ = stream.read_to_string(&mut text);
                         answered.fetch_add(u64::from(!text.is_empty()), Ordering::Relaxed);
@@ -137,7 +138,7 @@ fn a_lazy_service_starts_at_the_first_connection_and_listens_again_after_a_calm_
     let text = "listening, starts on the first connection";
     assert_eq!((bed.row("t/s")["pid"].as_i64(), bed.row("t/s")["status_text"].as_str()), (None, Some(text)));
     let generation = bed.generation("t/s");
-    // It may answer before woodward has heard that it runs.
+    // The service may respond before woodward has learned that it is running.
     let first_answer = || {
         let pid = ask(address).expect("an answer");
         bed.wait("its process to be shown", |bed| bed.row("t/s")["pid"] == pid);
@@ -151,7 +152,7 @@ fn a_lazy_service_starts_at_the_first_connection_and_listens_again_after_a_calm_
         assert!(!pids.contains(&pid));
         pids.push(pid);
     }
-    // The tree has noticed nothing: with intensity 0 it would be down.
+    // The supervisor has seen no exit. With `intensity = 0`, it would have given up.
     assert_eq!((bed.state("t/s").as_str(), bed.generation("t/s")), ("up", generation));
     kill_the_daemon(&bed);
     bed.wait_until_up();
@@ -191,7 +192,7 @@ fn a_lazy_service_that_ends_calmly_without_serving_is_not_started_in_a_circle() 
     bed.wait("it to listen", |bed| bed.state("t/s") == "up");
     let mut stream = TcpStream::connect(address).expect("a connection");
     bed.wait("it to be parked", |bed| bed.state("t/s") == "parked");
-    // Parked: who waited is told, and whoever comes is refused.
+    // Parking closes the socket, which resets the waiting client and refuses new ones.
     let mut nothing = Vec::new();
     let _ = stream.write(b"x");
     let _ = stream.read_to_end(&mut nothing);
@@ -295,7 +296,7 @@ fn a_socket_is_taken_back_from_a_job_that_a_stop_has_left_alone_as_root() {
             bed.ask(&["stop", "t/s"]);
             bed.wait("its end", |bed| bed.state("t/s") == "stopped");
         }
-        // The job does not accept; who has come is served by the next start.
+        // The background process does not accept connections, so this client is served after the next start.
         let mut waits = TcpStream::connect(address).expect("somebody listens");
         if keeper_dies {
             bed.run(&[&tree]);

@@ -1,4 +1,5 @@
-//! Stopping: stop command, signal, SIGKILL of all that is left; and that nothing of it makes anybody wait.
+//! Tests of stopping: the stop command, the stop signal and the final SIGKILL, and that a slow stop blocks
+//! nothing else.
 
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use nix::sys::socket::sockopt::PeerCredentials;
 
 use crate::support::bed::{Bed, kill, lives};
 
-/// For a service whose last words are looked for.
+/// A generous shutdown timeout, for tests that check what a service does while it stops.
 const TIME: &str = "shutdown = \"30s\"";
 
 fn service(script: &str, keys: &str) -> String {
@@ -109,11 +110,11 @@ fn a_thousand_children_stop_at_once_and_status_answers_meanwhile() {
         })
     });
     kill(bed.daemon(), libc::SIGTERM);
-    bed.wait("all to be asked", |bed| {
+    bed.wait("all to be stopping", |bed| {
         bed.status().iter().filter(|row| row["kind"] == "service" && row["state"] == "stopping").count()
             == 1000
     });
-    bed.wait("whom it waits for", |bed| bed.output().contains("and 997 more"));
+    bed.wait("the list of stopping services", |bed| bed.output().contains("and 997 more"));
     assert_eq!(bed.status().len(), 1001);
     kill(bed.daemon(), libc::SIGTERM);
     assert_eq!(bed.wait_for_the_end().code(), Some(0), "{}", bed.output());
@@ -150,7 +151,7 @@ fn an_essential_service_that_is_over_ends_its_tree_with_its_status() {
     assert_eq!(
         ends(&format!("{obedient}\n{TIME}\n{hangs}\n{once}")),
         Some(1),
-        "one that hangs has not ended well"
+        "an unhealthy service is a failure even if it exits with 0"
     );
 }
 

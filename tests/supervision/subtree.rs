@@ -1,8 +1,9 @@
-//! `woodward run FILE --at PATH`: one subtree as a tree of its own.
+//! Tests of `woodward run FILE --at PATH`, which runs one subtree as a tree of its own.
 
 use crate::support::bed::{Bed, kill};
 
-/// A tree of which only `t/s` is run; `inner` is said of that supervisor.
+/// Returns a tree whose subtree `t/s` is to be run. `inner` holds the keys of that supervisor, and `child`
+/// those of its service.
 fn tree(inner: &str, child: &str) -> String {
     let a = "[[child]]\nid = \"a\"\ncommand = [\"sleep\", \"1000\"]\n";
     format!(

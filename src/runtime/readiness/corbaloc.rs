@@ -1,5 +1,7 @@
-//! A CORBA object is there. One GIOP 1.0 LocateRequest, the cheapest question any ORB answers without calling the
-//! object: *here* and *elsewhere* (a forward) are ready, *unknown object* is not.
+//! The `corbaloc` probe, which checks that a CORBA object exists.
+//!
+//! It sends a GIOP 1.0 LocateRequest, which every ORB answers without calling the object. The replies
+//! `OBJECT_HERE` and `OBJECT_FORWARD` mean ready, and `UNKNOWN_OBJECT` does not.
 
 use std::sync::Arc;
 
@@ -8,23 +10,23 @@ use tokio::task::JoinSet;
 
 use super::{NotReady, net};
 
-/// Kinds of GIOP messages.
+/// GIOP message types.
 const LOCATE_REQUEST: u8 = 3;
 const LOCATE_REPLY: u8 = 4;
-/// Answers to a LocateRequest.
+/// The status values of a LocateReply.
 const UNKNOWN_OBJECT: u32 = 0;
 const OBJECT_HERE: u32 = 1;
 const OBJECT_FORWARD: u32 = 2;
-/// Longest answer that is read, in bytes.
+/// The largest reply that is accepted, in bytes.
 const MAX_ANSWER: usize = 64 << 10;
 
-/// The object of a `corbaloc:` reference can be located. Of several addresses one suffices.
+/// Succeeds if the object of a `corbaloc:` reference can be located at any of its addresses.
 pub(crate) async fn corbaloc(reference: &str) -> Result<(), NotReady> {
     let Some((addresses, key)) = parse(reference) else {
         return Err(NotReady::new(format!("{reference}: not a corbaloc reference with an address")));
     };
     let mut why = NotReady::new(format!("{reference}: no address"));
-    // All at once: one that never answers must not use up the time of the others.
+    // Try all addresses concurrently, so that an unresponsive one does not use up the timeout.
     let (key, mut asked) = (Arc::new(key), JoinSet::new());
     for address in addresses {
         let key = key.clone();
@@ -41,7 +43,8 @@ pub(crate) async fn corbaloc(reference: &str) -> Result<(), NotReady> {
     Err(why)
 }
 
-/// `corbaloc:[iiop]:[major.minor@]host[:port][,…]/key`; the port is 2809 if not given, the key may have `%` escapes.
+/// Parses `corbaloc:[iiop]:[major.minor@]host[:port][,…]/key` into addresses and a key. The default port is
+/// 2809, and the key may contain `%` escapes.
 fn parse(reference: &str) -> Option<(Vec<String>, Vec<u8>)> {
     let (addresses, key) = reference.strip_prefix("corbaloc:")?.split_once('/')?;
     let address = |text: &str| {
@@ -82,13 +85,13 @@ async fn locate(address: &str, key: &[u8]) -> std::io::Result<u32> {
             "the response is not a GIOP LocateReply",
         ));
     }
-    // The id of the request and the status; what follows only matters to who wants to call the object.
+    // Read only the request ID and the status. The rest is needed only to call the object.
     let mut body = [0; 8];
     stream.read_exact(&mut body).await?;
     Ok(number(&body[4..], little))
 }
 
-/// A GIOP 1.0 LocateRequest number 1, little endian.
+/// Encodes a little-endian GIOP 1.0 LocateRequest with request ID 1.
 fn request(key: &[u8]) -> Vec<u8> {
     let length = u32::try_from(key.len()).unwrap_or(u32::MAX);
     let mut message = Vec::with_capacity(20 + key.len());
@@ -111,7 +114,7 @@ mod tests {
     use super::*;
     use tokio::net::TcpListener;
 
-    /// An ORB that knows `NameService` and answers one request, in this byte order.
+    /// Starts a mock ORB that knows `NameService` and answers one request in the given byte order.
     async fn orb(little: bool) -> (String, tokio::task::JoinHandle<()>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -157,7 +160,7 @@ mod tests {
         let reference = format!("corbaloc::{address}/Manager");
         assert_eq!(corbaloc(&reference).await, Err(NotReady::new(format!("{reference}: unknown object"))));
         server.await.unwrap();
-        // Bound, so that nobody else gets it, and nobody listens.
+        // The port is bound, so that no other test gets it, but it is not listening.
         let silent = tokio::net::TcpSocket::new_v4().unwrap();
         silent.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let reference = format!("corbaloc::{}/Manager", silent.local_addr().unwrap());

@@ -1,5 +1,8 @@
-//! A file was written after the start. One left over from the last run is no readiness, so what was there before the
-//! start is remembered: stamps are compared with stamps. A clock has a say only where nobody looked then.
+//! The probes that look at a file: for readiness, that it was written after the start, and for health, that
+//! it is written regularly.
+//!
+//! A file left over from an earlier run must not count as ready. So its metadata is recorded before the start
+//! and compared afterwards. Clock times are used only if no such record exists.
 
 use std::collections::HashMap;
 use std::io::{self, Read};
@@ -16,17 +19,17 @@ use super::NotReady;
 use crate::os::clock;
 use crate::record::format::about;
 
-/// So much of a file is searched, in bytes.
+/// How many bytes at the start of a file are searched for the text.
 const MAX_SEARCHED: u64 = 16 << 20;
 
-/// Two stamps of the same moment differ by so much: births of processes are counted in hundredths of a second, stamps of
-/// files in ticks of the kernel.
+/// The tolerance for comparing timestamps. Process start times have a resolution of 10 ms, and file times one
+/// of a kernel tick.
 const GRAIN: Duration = Duration::from_millis(20);
 
-/// Paths that somebody looks at.
+/// A lock for each path that is being accessed.
 static LOOKED_AT: Mutex<Option<HashMap<PathBuf, Arc<tokio::sync::Mutex<()>>>>> = Mutex::new(None);
 
-/// The turn of one who looks at a path.
+/// Exclusive access to a path.
 struct Turn(PathBuf, OwnedMutexGuard<()>);
 
 impl Turn {
@@ -42,7 +45,7 @@ impl Turn {
 impl Drop for Turn {
     fn drop(&mut self) {
         let mut all = LOOKED_AT.lock().unwrap_or_else(PoisonError::into_inner);
-        // The list has it, and this one; whoever else has it waits.
+        // If only the map and this guard refer to the lock, no other task is waiting for it.
         if Arc::strong_count(OwnedMutexGuard::mutex(&self.1)) == 2
             && let Some(all) = &mut *all
         {
@@ -51,8 +54,8 @@ impl Drop for Turn {
     }
 }
 
-/// Looks at a path in a thread that may wait for it, one look at a time: a file server that does not answer takes one thread
-/// however often it is asked, and not all of those that look up names and read trees.
+/// Accesses a path in a blocking thread, one access at a time. An unresponsive file server then ties up one
+/// thread per path, and not the whole pool that also resolves names and reads trees.
 async fn look<T: Send + 'static>(
     path: &Path,
     at: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
@@ -61,20 +64,22 @@ async fn look<T: Send + 'static>(
     tokio::task::spawn_blocking(move || at(&turn.0)).await?
 }
 
-/// What was at a path at one moment: device, inode, size, time of last write and of last change, in nanoseconds.
+/// The metadata of a file at one moment: device, inode, size, and mtime and ctime in nanoseconds. It is
+/// `None` if there is no file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FileStamp(Option<(u64, u64, u64, i128, i128)>);
 
 impl FileStamp {
-    /// Of an empty place.
+    /// The stamp of a path that does not exist.
     pub(crate) const NOTHING: FileStamp = FileStamp(None);
 
-    /// What is at `path` now.
+    /// Returns the current stamp of `path`.
     pub(crate) async fn of(path: &Path) -> FileStamp {
         FileStamp::from(look(path, |path| std::fs::metadata(path)).await)
     }
 
-    /// What was at `path` when this process was started, if nobody looked then: what is there now, if that is older.
+    /// Estimates the stamp that `path` had when the process `pid` started. That is the current stamp if the
+    /// file is older than the process, and [`FileStamp::MISSING`] otherwise.
     pub(crate) async fn before(path: &Path, pid: i32) -> FileStamp {
         let stamp = FileStamp::of(path).await;
         let second = sysconf(SysconfVar::CLK_TCK).ok().flatten().and_then(|ticks| u64::try_from(ticks).ok());
@@ -84,7 +89,7 @@ impl FileStamp {
         FileStamp(stamp.0.filter(|(.., changed)| *changed < born.as_nanos().cast_signed()))
     }
 
-    /// Now, for whoever may wait for the disk.
+    /// Returns the current stamp of `path`, for callers that may block.
     #[cfg(feature = "full")]
     pub(crate) fn now(path: &Path) -> FileStamp {
         FileStamp::from(std::fs::metadata(path))
@@ -98,7 +103,8 @@ impl FileStamp {
     }
 }
 
-/// The file at `path` is not what it was at `before`, and contains `text` if that is given.
+/// Succeeds if the file at `path` differs from the stamp `before`, and contains the text `contains` if that
+/// is given.
 pub(crate) async fn file(path: &Path, before: FileStamp, contains: Option<&str>) -> Result<(), NotReady> {
     let now = FileStamp::of(path).await;
     if now == FileStamp::NOTHING {
@@ -118,7 +124,7 @@ pub(crate) async fn file(path: &Path, before: FileStamp, contains: Option<&str>)
     if found { Ok(()) } else { Err(NotReady::new(format!("{}: does not contain {text:?}", path.display()))) }
 }
 
-/// The file at `path` was last changed at `since` (since 1970, by the wall clock) or later.
+/// Succeeds if the file at `path` was changed at or after `since`, a wall-clock time since the Unix epoch.
 #[cfg(feature = "full")]
 pub(crate) async fn written_since(path: &Path, since: Duration) -> Result<(), NotReady> {
     let file = look(path, |path| std::fs::metadata(path)).await;
@@ -131,26 +137,28 @@ pub(crate) async fn written_since(path: &Path, since: Duration) -> Result<(), No
     Err(NotReady::new(format!("{}: not written since the start", path.display())))
 }
 
-/// Clocks that are further apart between two looks were set, or the machine slept.
+/// If the wall clock and the monotonic clock diverge by more than this between two checks, the clock was set
+/// or the host was suspended.
 const CLOCK_JUMP: Duration = Duration::from_secs(1);
 
-/// The last look at a file that is to be written again and again.
+/// The previous observation of a file that must be written regularly.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LastLook(Arc<Mutex<Option<Look>>>);
 
+/// The modification time and age of a file at one check.
 #[derive(Clone, Copy, Debug)]
 struct Look {
-    /// Since 1970, as the file has it.
+    /// The file's modification time, since the Unix epoch.
     written: Duration,
     age: Duration,
-    /// When that was, by the wall clock and by the machine's own.
+    /// The time of the check by the wall clock. `now` is the same time by the monotonic clock.
     wall: Duration,
     now: Time,
 }
 
 impl Look {
-    /// The first one believes the wall clock. From then on the time that the machine was awake counts: a clock that was set, or
-    /// that went on while it slept, makes no file older.
+    /// Computes the file's age. The first observation trusts the wall clock. Later ones add monotonic time,
+    /// so that neither setting the clock nor suspending the host ages the file.
     fn new(written: Duration, wall: Duration, now: Time, last: Option<Look>) -> Look {
         let by_wall = wall.saturating_sub(written);
         let age = match last.map(|last| (last, now.since(last.now))) {
@@ -164,14 +172,15 @@ impl Look {
 
 #[cfg(all(test, feature = "full"))]
 impl LastLook {
-    /// It was by a clock that has been set forward since. Whoever tests that makes the file as much older.
+    /// Simulates a forward jump of the wall clock since the last observation. The test must backdate the file
+    /// by the same amount.
     pub(crate) fn set_forward(&self, by: Duration) {
         let mut last = self.0.lock().unwrap();
         *last = last.map(|last| Look { written: last.written - by, wall: last.wall - by, ..last });
     }
 }
 
-/// The file at `path` was last written at most `max_age` ago.
+/// Succeeds if the file at `path` was last written at most `max_age` ago.
 pub(crate) async fn still_fresh(path: &Path, max_age: Duration, last: &LastLook) -> Result<(), NotReady> {
     let stamp = look(path, |path| std::fs::metadata(path)?.modified()).await;
     let stamp = stamp.map_err(|e| NotReady::because(path.display(), &e))?;
@@ -205,7 +214,7 @@ mod tests {
             .unwrap();
         runtime.block_on(async {
             for _ in 0..3 {
-                // Nobody writes there, so that whoever opens it waits.
+                // The FIFO has no writer, so opening it blocks.
                 let asked = file(&path, FileStamp::NOTHING, Some("up"));
                 tokio::time::timeout(Duration::from_millis(20), asked).await.unwrap_err();
             }
@@ -254,7 +263,7 @@ mod tests {
     fn a_clock_that_is_set_makes_no_file_older_or_younger() {
         let seconds = Duration::from_secs;
         let mut last = None;
-        // When it was written and when it is looked at by the wall clock, and by the machine's own; how old it is.
+        // The columns are the file's mtime, the wall clock, the monotonic clock and the expected age.
         for (written, wall, now, age, why) in [
             (1000, 1010, 50, 10, "at first the wall clock is believed"),
             (1000, 1015, 55, 15, "time goes by"),

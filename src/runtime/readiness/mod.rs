@@ -1,10 +1,11 @@
-//! Readiness: when a service that was executed counts as ready.
+//! Readiness probes, which decide when a started service counts as ready.
 //!
-//! A condition is tried at once, then again after 100 ms, the pauses growing by the factor 1.3 to 1 s; every attempt
-//! has a time-out of its own. The first success ends the matter: readiness is a latch. How long all of it may last
-//! (`within`) and how long it must hold (`settle`) is the engine's business, and a process that ends ends its probe.
+//! A probe is tried at once and again after 100 ms. The delay then grows by a factor of 1.3, up to 1 s. Each
+//! attempt has its own timeout. Probing stops at the first success or when the process exits. The engine
+//! enforces the overall timeout (`within`) and the time for which a service must stay ready (`settle`).
 //!
-//! Three conditions need no attempts, they are told: `notify` and `fd` by the service itself, `log` by its stream.
+//! Three conditions are not polled: the service itself signals `notify` and `fd`, and `log` watches its
+//! output.
 
 mod corbaloc;
 mod file;
@@ -24,20 +25,21 @@ use http::http;
 pub(crate) use net::newline;
 use net::{tcp, unix};
 
-/// Pause after the first attempt.
+/// The delay after the first attempt.
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(100);
-/// Longest pause between two attempts.
+/// The longest delay between two attempts.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Time-out of an attempt that asks over a socket or reads a file.
+/// The timeout of an attempt that connects to a socket or reads a file.
 pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time-out of one run of a probe command.
+/// The timeout of one run of a probe command.
 pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Why an attempt did not succeed, as one clause: `127.0.0.1:3201: connection refused`.
+/// The reason why an attempt failed, such as `127.0.0.1:3201: connection refused`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NotReady {
     pub(crate) why: String,
-    /// There was nothing to ask with (a process, a descriptor, memory), which says nothing of the service.
+    /// Whether woodward lacked a process, a descriptor or memory to run the probe. Such a failure says
+    /// nothing about the service.
     pub(crate) is_unasked: bool,
 }
 
@@ -67,12 +69,12 @@ pub(crate) fn with_last_result(probe: String, why: Option<&str>) -> String {
     format!("{probe} ({result})")
 }
 
-/// The host has run out of something that woodward itself needs.
+/// Returns whether an error means that woodward itself has run out of descriptors or memory.
 pub(crate) fn is_lack(error: &std::io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM | libc::ENOBUFS))
 }
 
-/// Asks a condition that needs no process of its own to be asked; `None`: that is not one of them.
+/// Runs one attempt of a network probe. Returns `None` for any other kind of probe.
 pub(crate) async fn ask(probe: &Probe) -> Option<Result<(), NotReady>> {
     Some(match probe {
         Probe::Tcp(address) => tcp(address).await,
@@ -83,7 +85,8 @@ pub(crate) async fn ask(probe: &Probe) -> Option<Result<(), NotReady>> {
     })
 }
 
-/// Attempts until one succeeds. `tell` hears of each reason that differs from the one before.
+/// Repeats `attempt` until it succeeds, with the timeout `within` for each. `on_failure` is called whenever
+/// the reason for the failure changes.
 pub(crate) async fn until<F>(
     within: Duration,
     mut attempt: impl FnMut() -> F,
@@ -120,7 +123,7 @@ mod tests {
     fn what_the_host_lacks_says_nothing_of_the_service() {
         let of = |number| NotReady::because("h:1", &std::io::Error::from_raw_os_error(number)).is_unasked;
         assert!(of(libc::EMFILE) && of(libc::ENOMEM));
-        // EAGAIN: the queue of who listens at a Unix socket is full.
+        // EAGAIN means that the backlog of a Unix socket is full.
         assert!(!of(libc::ECONNREFUSED) && !of(libc::EAGAIN));
     }
 

@@ -1,4 +1,4 @@
-//! Somebody accepts a connection, or writes a newline.
+//! The `tcp`, `unix` and `fd` probes.
 
 use std::io;
 use std::os::fd::AsRawFd;
@@ -11,17 +11,17 @@ use tokio::net::{TcpStream, UnixStream};
 use super::NotReady;
 use crate::input::hang;
 
-/// A TCP connection to `host:port` is accepted.
+/// Succeeds if a TCP connection to `host:port` is accepted.
 pub(crate) async fn tcp(address: &str) -> Result<(), NotReady> {
     connect(address).await.map(drop).map_err(|e| NotReady::because(address, &e))
 }
 
-/// A connection to `host:port`. Where nobody listens at a port that the kernel gives to clients, it may give it to us, and
-/// we would have reached ourselves: that is nobody.
+/// Connects to `host:port`. If nothing listens on a local port in the ephemeral range, Linux may pick it as
+/// the source port and connect the socket to itself. That counts as a refused connection.
 pub(super) async fn connect(address: &str) -> io::Result<TcpStream> {
     let stream = dial(address).await?;
     if is_own(&stream)? {
-        // Closed without a trace: the port is the service's.
+        // Close with a reset, so that no TIME_WAIT entry keeps the service from binding its port.
         setsockopt(&stream, sockopt::Linger, &libc::linger { l_onoff: 1, l_linger: 0 })?;
         return Err(io::ErrorKind::ConnectionRefused.into());
     }
@@ -32,13 +32,14 @@ fn is_own(stream: &TcpStream) -> io::Result<bool> {
     Ok(stream.local_addr()? == stream.peer_addr()?)
 }
 
-/// The host by name or number.
+/// Connects to a host name or an IP address.
 #[cfg(feature = "full")]
 async fn dial(address: &str) -> io::Result<TcpStream> {
     TcpStream::connect(address).await
 }
 
-/// The small build is static, without a name service: names are those of `/etc/hosts`.
+/// Connects to an IP address or a name from `/etc/hosts`. The small build is linked statically and has no
+/// resolver.
 #[cfg(not(feature = "full"))]
 async fn dial(address: &str) -> io::Result<TcpStream> {
     let hosts = || std::fs::read_to_string("/etc/hosts").unwrap_or_default();
@@ -48,7 +49,7 @@ async fn dial(address: &str) -> io::Result<TcpStream> {
     }
 }
 
-/// The address of `name:port` by the lines of hosts(5).
+/// Resolves `name:port` with the text of a hosts(5) file.
 #[cfg(any(not(feature = "full"), test))]
 fn named(address: &str, hosts: &str) -> Option<std::net::SocketAddr> {
     let (name, port) = address.rsplit_once(':')?;
@@ -61,7 +62,7 @@ fn named(address: &str, hosts: &str) -> Option<std::net::SocketAddr> {
     Some((found.or(local)?, port.parse().ok()?).into())
 }
 
-/// A connection to this unix socket is accepted.
+/// Succeeds if a connection to this Unix socket is accepted.
 pub(crate) async fn unix(path: &Path) -> Result<(), NotReady> {
     let connected = if hang::is_safe(path) {
         UnixStream::connect(path).await.map(drop)
@@ -78,7 +79,7 @@ pub(crate) async fn unix(path: &Path) -> Result<(), NotReady> {
     connected.map_err(|e| NotReady::because(path.display(), &e))
 }
 
-/// Resolves at the first newline; never if the other side closes without one.
+/// Resolves when a newline has been read. It never resolves if the writer closes without one.
 pub(crate) async fn newline(mut from: impl tokio::io::AsyncRead + Unpin) {
     let mut buffer = [0; 256];
     loop {
@@ -107,7 +108,7 @@ mod tests {
 
     #[tokio::test]
     async fn tcp_is_ready_while_somebody_listens() {
-        // First nobody does: a port that was given back may be another test's at once.
+        // Test the refusal first, because another test could take the port as soon as it is released.
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = socket.local_addr().unwrap().to_string();
@@ -118,7 +119,7 @@ mod tests {
 
     #[tokio::test]
     async fn who_reaches_itself_has_reached_nobody() {
-        // A socket that is bound and connects to its own address is what the kernel makes of a probe by chance.
+        // A bound socket that connects to its own address reproduces what can happen to a probe by chance.
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = socket.local_addr().unwrap();

@@ -1,4 +1,4 @@
-//! Trees that a cluster places.
+//! Tests of how the dispatcher starts and stops failover groups.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -49,7 +49,7 @@ impl Cluster {
 
     async fn hear(&mut self) -> (u64, Happening) {
         let news = tokio::time::timeout(Duration::from_secs(60), self.news.recv()).await;
-        let news = news.expect("news in time").expect("a kernel");
+        let news = news.expect("news in time").expect("a running dispatcher");
         assert_eq!(&*news.group, "g");
         (news.epoch, news.what)
     }
@@ -85,7 +85,7 @@ async fn a_group_runs_while_it_is_active_and_its_processes_know_the_token() {
         assert_eq!(cluster.hear().await, (epoch, ended(TreeEnd::Stopped, "")));
         cluster.bed.wait("nothing", is_away).await;
     }
-    // Late, for one that is over.
+    // A late request for an activation that has already ended is still answered.
     cluster.bed.handle.deactivate(&Arc::from("g"), 7, false);
     assert_eq!(cluster.hear().await, (7, ended(TreeEnd::Stopped, "")));
     assert_eq!(cluster.bed.stop().await, []);
@@ -116,7 +116,7 @@ async fn what_dies_because_the_term_is_over_is_not_restarted() {
     let mut cluster = Cluster::of(GROUP).await;
     cluster.activate(7);
     assert_eq!(cluster.hear().await, (7, Happening::Ready));
-    // The keeper kills and says so before it says who has died.
+    // The keeper reports the expiry before it reports the exits that it causes.
     let pid = cluster.pid().await;
     cluster.bed.handle.term_over();
     kill(pid);

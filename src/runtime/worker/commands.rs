@@ -1,4 +1,4 @@
-//! What is executed for a worker: its command, its hooks, and what they find in their environment.
+//! Builds the programs that a worker executes, and the environment variables of its hooks.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use crate::os::Program;
 use crate::plan::{Bound, Stdin, WorkerPlan};
 use crate::record::format;
 
-/// The child's command, or another one, with the environment and identity of the child.
+/// Returns a program that runs `command` with the child's environment, user, limits and sandbox.
 pub(super) fn program(path: &Arc<str>, plan: &WorkerPlan, command: Vec<String>) -> Arc<Program> {
     Arc::new(Program {
         path: path.clone(),
@@ -24,20 +24,21 @@ pub(super) fn program(path: &Arc<str>, plan: &WorkerPlan, command: Vec<String>) 
     })
 }
 
-/// A hook, a stop command or a probe: the child's, but it reads nothing.
+/// Returns the program for a hook, a stop command or a probe. It runs like the child, but without standard
+/// input.
 pub(super) fn helper(path: &Arc<str>, plan: &WorkerPlan, command: &[String]) -> Arc<Program> {
     let mut program = program(path, plan, command.to_vec());
     let own = Arc::make_mut(&mut program);
     own.stdin = Stdin::Null;
     if own.bound == Bound::Namespace {
-        // In a namespace of its own it would not find the process it is to stop or to ask.
+        // In its own PID namespace, the helper could not see the process that it must stop or probe.
         own.bound = Bound::Keeper;
     }
     program
 }
 
-/// How a generation ended, as its `after_stop` hooks are told, in systemd's words: `SERVICE_RESULT`, `EXIT_CODE`,
-/// `EXIT_STATUS`.
+/// Returns the variables that tell `after_stop` hooks how the generation exited. They are systemd's
+/// `SERVICE_RESULT`, `EXIT_CODE` and `EXIT_STATUS`.
 pub(super) fn result(plan: &WorkerPlan, end: &super::state::Outcome, asked: bool, killed: bool) -> Additions {
     use super::state::Outcome;
     let (result, code, status) = match end {
@@ -58,5 +59,5 @@ pub(super) fn result(plan: &WorkerPlan, end: &super::state::Outcome, asked: bool
     vec![("SERVICE_RESULT", result.to_owned()), ("EXIT_CODE", code.to_owned()), ("EXIT_STATUS", status)]
 }
 
-/// Variables on top of the environment.
+/// Variables that are added to a process's environment.
 pub(super) type Additions = Vec<(&'static str, String)>;

@@ -1,14 +1,15 @@
-//! Sockets of a service, and services that are started by them.
+//! Socket activation: opens a service's sockets, and starts a *lazy* service at its first connection.
 //!
 //! ```text
-//! Opening ─► Listening ─somebody connects─► Before ─► Launching ─► ... ─► Serving
-//!                ▲                                                          │
-//!                └───────── nothing of it is left ◄── a normal exit ────────┘
+//! Opening ─► Listening ─a client connects─► BeforeStartHook ─► Launching ─► ... ─► Serving
+//!                ▲                                                                   │
+//!                └─────────────── no process is left ◄── normal exit ────────────────┘
 //! ```
 //!
-//! To the tree a *lazy* service is ready from the moment it listens: its socket takes whoever comes. A normal exit is
-//! none of the tree's business then, it only listens again; every other end is an end as usual, and so is a calm one
-//! that came at once and left somebody waiting, or it would be started in a circle.
+//! To its supervisor, a lazy service is ready as soon as it listens, because its socket queues connections.
+//! After a normal exit it just listens again, without involving the supervisor. Any other exit is reported as
+//! usual. So is an immediate normal exit that leaves a client waiting, which would otherwise cause a start
+//! loop.
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -25,31 +26,32 @@ use crate::input::hang::{self, Task};
 use crate::os::{SpawnError, clock, held_sockets};
 use crate::plan::sockets::FIRST;
 
-/// A normal exit within this time of the start, with somebody waiting, is no rest.
+/// A normal exit within this time of the start is reported to the supervisor if a client is still waiting.
 const MIN_RUN_TIME: Duration = Duration::from_secs(1);
-/// Room for the number of any process: the child writes its own there.
+/// A placeholder that is wide enough for any PID. The new process overwrites it with its own.
 const OWN_PID: &str = "##########";
 
-/// What a lazy service has to remember.
+/// The state of a lazy service.
 #[derive(Default)]
 pub(super) struct Lazy {
-    /// The tree knows that it has started.
+    /// Whether the start has been reported to the dispatcher.
     pub(super) told: bool,
-    /// Somebody is waited for.
+    /// The task that waits for a connection.
     waits: Option<Waits>,
-    /// Somebody has come.
+    /// Whether a client has connected.
     called: bool,
-    /// When its process was asked for.
+    /// When the start of its process began.
     pub(super) since: Time,
 }
 
-/// Waits for the first connection. It has a copy of the sockets as long as it is there: nobody else can listen where they do.
+/// Waits for the first connection. It holds copies of the sockets, which keep their addresses in use until it
+/// is dropped.
 struct Waits(AbortHandle);
 
 impl Waits {
     fn at(sockets: Vec<Arc<OwnedFd>>, then: impl FnOnce() + Send + 'static) -> Waits {
         let task = tokio::spawn(async move {
-            // If nobody can be waited for, the process looks itself.
+            // If the sockets cannot be polled, start the process anyway and let it wait.
             let _ = held_sockets::called(&sockets).await;
             then();
         });
@@ -63,7 +65,7 @@ impl Drop for Waits {
     }
 }
 
-/// Numbers in the process, descriptors here.
+/// The descriptors to pass to a process, each with its number in that process.
 pub(super) type Descriptors = Vec<(i32, Arc<OwnedFd>)>;
 
 /// Sockets whose files, or whose service's `directories`, are on a file system that did not respond at once.
@@ -73,7 +75,8 @@ pub(super) enum SlowSockets {
 }
 
 impl WorkerState {
-    /// Opens the service's sockets. `None`: a file system has not responded yet; the step is taken again when it has.
+    /// Opens the service's sockets. Returns `None` if a file system has not responded yet; the step is then
+    /// repeated when it has.
     fn open_sockets(self: &Arc<WorkerState>) -> Option<Result<Vec<Arc<OwnedFd>>, SpawnError>> {
         let mut log = self.lock();
         match log.slow_sockets.take().map(|slow| *slow) {
@@ -100,7 +103,8 @@ impl WorkerState {
         None
     }
 
-    /// Returns the descriptors and variables that pass the sockets to the process. `None`: they are not open yet.
+    /// Returns the descriptors and variables that pass the sockets to the process, or `None` if they are not
+    /// open yet.
     pub(super) fn sockets(self: &Arc<WorkerState>) -> Result<Option<(Descriptors, Additions)>, SpawnError> {
         let wanted = &self.child.plan.listen;
         if wanted.is_empty() {
@@ -116,7 +120,7 @@ impl WorkerState {
         Ok(Some(((FIRST..).zip(open).collect(), additions)))
     }
 
-    /// Waits for the first connection.
+    /// Runs the `Listening` step, which waits for the first connection.
     pub(super) fn listening(self: &Arc<WorkerState>) -> Option<Step> {
         let mut log = self.lock();
         if log.aim > Aim::Run {
@@ -151,7 +155,8 @@ impl WorkerState {
         None
     }
 
-    /// Whether it listens again after this end. Nothing of it is left.
+    /// Resets a lazy service after a normal exit, so that it listens again. Returns `false` if the exit must
+    /// be reported instead. Call it only when no process is left.
     pub(super) fn rests(&self) -> bool {
         let plan = &self.child.plan;
         let mut log = self.lock();
@@ -194,7 +199,7 @@ mod tests {
         tokio::time::sleep(Duration::from_millis(10)).await;
         assert!(TcpListener::bind(address).is_err());
         drop(waits);
-        // A child that another test starts just now may have it for a moment.
+        // A process that another test is forking may hold a copy of the socket briefly.
         let free = async {
             while TcpListener::bind(address).is_err() {
                 tokio::time::sleep(Duration::from_millis(10)).await;

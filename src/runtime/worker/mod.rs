@@ -1,30 +1,34 @@
-//! Workers: one actor is one generation of one child, from its start to the proof that nothing of it is left.
+//! Workers. A worker manages one generation of one child, from its start until none of its processes is left.
 //!
-//! ```text
-//! Opening ─► Before(n) ─► Launching ─► Proving ─► Greeting(n) ─► Serving        asked to stop, from
-//!    │           │            │           │            │            │           Proving, Greeting, Serving:
-//!    │           │            │           └────────────┴────────────┴─────────► Commanding ─► Signalled
-//!    │           │            │                  the main process ends                  │
-//!    └───────────┴────────────┴──────────────────────┬──────────────────────────────────┘
-//!                                                    ▼
-//!                                   Clearing ─► After(n) ─► Sweeping ─► Closing ─► Over
-//! ```
+//! A generation goes through these steps:
 //!
-//! *Before*, *Greeting* and *After* run the hooks `before_start`, `after_ready`, `after_stop`, one after the other;
-//! *Proving* waits for the readiness condition, *Commanding* for the stop command; *Clearing* ends when the process
-//! is reaped and its control group is empty. *Over* has been said to the kernel: the last message, exactly once.
+//! | Step | Waits for |
+//! |---|---|
+//! | `Opening` | nothing; it attaches the output to this generation |
+//! | `Listening` | the first connection, for a lazy service only (see [`listening`]) |
+//! | `BeforeStartHook(n)` | each `before_start` hook in turn |
+//! | `Launching` | the keeper to execute the main process |
+//! | `AwaitingReady` | the readiness condition |
+//! | `AfterReadyHook(n)` | each `after_ready` hook in turn |
+//! | `Serving` | an exit or a stop request |
+//! | `StopCommand` | the stop command, if there is one |
+//! | `Signalled` | the main process to exit after the stop signal |
+//! | `AwaitingCleanup` | the main process to be reaped and its cgroup to be empty |
+//! | `AfterStopHook(n)` | each `after_stop` hook in turn |
+//! | `KillingLeftovers` | the processes that the hooks left behind to be killed |
+//! | `Closing` | nothing; it sends the final event to the dispatcher, exactly once |
+//! | `Finished` | nothing |
 //!
-//! An actor is there while there is work of its own to do: hooks, a stop command, the proof of readiness. One that
-//! serves and waits gives its actor up and is given a new one at the first event, since an actor that only waits costs
-//! more memory than everything else of a service. A *plain* child, with nothing to run or to ask beside its main
-//! process, has none at all: each of its steps is one order to the keeper, done in the kernel's own turn.
+//! A stop request skips from `AwaitingReady`, `AfterReadyHook` or `Serving` to `StopCommand`. An exit, a
+//! failed start, or a stop request before the launch skips to `AwaitingCleanup`.
 //!
-//! A lazy service listens between *Opening* and *Before*; see [`listening`].
+//! A worker has an actor only while it has work to do, because an idle actor costs more memory than
+//! everything else about a service. It gets a new actor at the next event. A *plain* child, which has no
+//! hooks, readiness probe or stop command, never needs one: its steps run in the dispatcher's turn.
 //!
-//! A worker decides nothing: the kernel asks it to stop or kills it, and it says what has become of that. What it
-//! knows lives in its [`WorkerState`], outside the actor, and every message only means "look again". So an actor that
-//! panicked is replaced by a new one with the same state, which goes on where the old one was, and so it is with a step
-//! that panicked in the kernel's turn; the service never notices.
+//! A worker makes no supervision decisions. The dispatcher tells it to stop or kill, and it reports the
+//! outcome. Its state lives in [`WorkerState`], outside the actor, and the only message is [`Wake`]. After a
+//! panic, a new actor therefore continues with the same state, and the service is not affected.
 
 mod commands;
 mod listening;
@@ -44,52 +48,52 @@ use crate::os::SpawnError;
 pub(super) use probing::{ask_once, run_once};
 pub(super) use state::{Child, WorkerContext, WorkerState};
 
-/// Something has happened to the generation.
+/// The message that tells a worker's actor that its state has changed.
 pub(super) struct Look;
 
-/// What a worker says to the kernel.
+/// An event that a worker sends to the dispatcher.
 #[derive(Debug)]
 pub(super) enum WorkerEvent {
-    /// Executed.
+    /// The main process has been executed.
     Started,
-    /// Its condition holds and its `after_ready` hooks have succeeded.
+    /// The readiness condition is met, and the `after_ready` hooks have succeeded.
     Ready,
-    /// Last: the start failed and nothing of it is left.
+    /// The start failed, and no process is left. This is a final event.
     Failed(StartError),
-    /// Last: it ended and nothing of it is left.
+    /// The generation has exited, and no process is left. This is a final event.
     Ended(Exit),
-    /// It has a process to start, and the keeper has no room for that.
+    /// The worker has a process to start, but the keeper has no capacity for it.
     NoRoom,
-    /// Why it is about to end, if that is known: one clause.
+    /// A short explanation of the exit that is about to be reported.
     Cause(String),
-    /// A note for the record: a word in snake_case and a clause.
+    /// An event to record, with its kind and text.
     Note(&'static str, String),
-    /// What became of `MAINPID=` of sd_notify, in one clause.
+    /// A description of how a `MAINPID=` message was handled.
     MainProcess(String),
-    /// These processes were left of it, though nobody had asked it to end; they are killed.
+    /// A description of the processes that remained after an unrequested exit. They are being killed.
     LeftBehind(String),
     /// The readiness probe failed for a different reason than before.
     ProbeFailed,
-    /// `STATUS=` of sd_notify; empty: nothing any more.
+    /// The text of sd_notify's `STATUS=`. An empty text clears it.
     Status(String),
-    /// `RELOADING=1` or `STOPPING=1`, in a word; `None`: the reload is over.
+    /// `reloading` or `stopping`, as reported with sd_notify. `None` means that the service is ready again.
     Phase(Option<&'static str>),
-    /// `EXTEND_TIMEOUT_USEC=`.
+    /// The service asked for more time with `EXTEND_TIMEOUT_USEC=`.
     Extended(Duration),
-    /// What it says of its own liveness.
+    /// A watchdog message from the service.
     Life(Life),
-    /// Question n of its health was answered.
+    /// The result of health check number n.
     Answered(u32, Result<(), NotReady>),
 }
 
-/// Why a start failed: the part after `cannot start PATH: `.
+/// The reason why a start failed. It is the text that follows `cannot start PATH: `.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct StartError {
-    /// All of it: `omniNames: not found in /usr/bin:/bin`.
+    /// The full text, such as `omniNames: not found in /usr/bin:/bin`.
     pub(super) text: String,
-    /// As much as fits into a row: `omniNames: not found`.
+    /// A short form for the status row, such as `omniNames: not found`.
     pub(super) short: String,
-    /// The exit status that a shell gives for it: 127 not found, 126 not executable.
+    /// The exit status that a shell would return: 127 for not found, or 126 for not executable.
     pub(super) status: Option<i32>,
 }
 
@@ -113,7 +117,7 @@ impl From<&SpawnError> for StartError {
     }
 }
 
-/// The actor. All it knows is in the [`WorkerState`].
+/// The actor of a worker. All its state is in [`WorkerState`].
 pub(super) struct Worker;
 
 impl Actor for Worker {

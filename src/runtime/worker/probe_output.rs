@@ -9,7 +9,8 @@ use std::sync::Arc;
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 
-/// The end of the output is kept. This much can be written to a pipe atomically, including a final newline.
+/// How many bytes from the end of the output are kept. With a final newline, they still fit into one atomic
+/// write to a pipe.
 const KEPT: usize = libc::PIPE_BUF - 1;
 /// The number of characters of the last line that become part of the failure reason.
 const QUOTED: usize = 200;

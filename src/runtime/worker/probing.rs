@@ -1,4 +1,4 @@
-//! From the readiness condition of a plan to the attempts that prove it.
+//! Runs the probes and reload commands of a worker.
 
 use std::io::ErrorKind;
 use std::os::fd::OwnedFd;
@@ -23,8 +23,11 @@ use crate::runtime::readiness::{
 };
 use crate::runtime::task::OWN;
 
-/// Begins to look for readiness; the worker's state is told. `before`: what was at the place of its file before the start, if
-/// anybody looked. `None`: nothing to be done but wait for the service's own word.
+/// Starts a task that waits for the readiness condition and reports to the worker. Returns `None` for
+/// `notify`, which needs no task.
+///
+/// `before` is the stamp of the probed file from before the start, if one was taken. `newline` is the pipe of
+/// an `fd` probe.
 pub(super) fn seek(
     worker: &Arc<WorkerState>,
     probe: &Probe,
@@ -68,7 +71,7 @@ pub(super) fn seek(
     Some(task.abort_handle())
 }
 
-/// Asks a probe that can be asked again.
+/// Runs one attempt of a probe. It fails for the kinds of probe that cannot be repeated.
 pub(in crate::runtime) async fn ask_once(worker: &Arc<WorkerState>, probe: &Probe) -> Result<(), NotReady> {
     match probe {
         Probe::Exec(command) if command.first().is_some_and(|name| name.starts_with(OWN)) => {
@@ -76,7 +79,7 @@ pub(in crate::runtime) async fn ask_once(worker: &Arc<WorkerState>, probe: &Prob
         }
         Probe::Exec(command) => run_probe(worker, command).await,
         _ => match readiness::ask(probe).await {
-            // The kernel accepts for who listens, until the queue is full.
+            // Linux accepts connections for a stopped process until its backlog is full.
             Some(Ok(())) if matches!(probe, Probe::Tcp(_) | Probe::Unix(_)) && worker.is_suspended() => {
                 Err(NotReady::new("the process is stopped; only the kernel accepts connections".to_owned()))
             }
@@ -100,7 +103,8 @@ async fn run_probe(worker: &Arc<WorkerState>, command: &[String]) -> Result<(), 
     Err(failure)
 }
 
-/// A reload command. One that is asked for while another runs waits for its end: the configuration may be another by then.
+/// Runs a reload command. A reload that is requested during another one runs afterwards, because the
+/// configuration may have changed again.
 pub(in crate::runtime) async fn run_once(
     worker: &Arc<WorkerState>,
     command: &[String],
@@ -114,7 +118,7 @@ pub(in crate::runtime) async fn run_once(
     limited(name, run(worker, command, additions, worker.log_pipe())).await
 }
 
-/// It has as long as other commands that people wait for.
+/// Fails a reload command that takes longer than [`HOOK_TIMEOUT`].
 async fn limited(name: &str, run: impl Future<Output = Result<(), NotReady>>) -> Result<(), NotReady> {
     tokio::time::timeout(HOOK_TIMEOUT, run).await.unwrap_or_else(|_| {
         let within = durations::show(HOOK_TIMEOUT);
@@ -122,7 +126,7 @@ async fn limited(name: &str, run: impl Future<Output = Result<(), NotReady>>) ->
     })
 }
 
-/// One run of a command of the service; killed when nobody waits for it any more.
+/// Runs a command as a helper process of the service. Dropping the future kills it.
 async fn run(
     worker: &Arc<WorkerState>,
     command: &[String],
@@ -142,7 +146,7 @@ async fn run(
             ProcessEvent::Exited(status) => Ok(command::exit(status)),
         };
         if let Some(tell) = tell.take() {
-            // Nobody waits when the attempt was given up.
+            // The receiver is gone if the attempt timed out.
             let _ = tell.send(outcome);
         }
     });
@@ -155,12 +159,12 @@ async fn run(
     }
 }
 
-/// It could not be started because the host has run out of something.
+/// Returns whether a process could not be started because the host ran out of a resource.
 fn is_for_lack(error: &SpawnError) -> bool {
     matches!(error, SpawnError::Step { source, .. } if is_lack(source) || source.kind() == ErrorKind::WouldBlock)
 }
 
-/// A probe command; killed if nobody waits for its end any more, which is nothing to one that has ended.
+/// Kills a helper process when it is dropped. It has no effect on a helper that has exited.
 struct Running<'a> {
     worker: &'a Arc<WorkerState>,
     number: u32,

@@ -1,12 +1,12 @@
-//! What outlives a worker's actor: what has happened to the generation so far, and how far things have got.
+//! The state of a worker, which outlives its actor.
 //!
-//! Whatever happens is first written into the [`Log`], then whoever looks after the generation is told: its actor, or the
-//! kernel if the child is plain. [`WorkerState::advance`] does what is due now and returns when something else must happen
-//! first; it can be called any number of times.
+//! Every event is first stored in [`Progress`]. Then the worker's actor is woken, or the dispatcher if the
+//! child is plain. [`WorkerState::advance`] takes all steps that are possible and returns when it has to
+//! wait. It can be called any number of times.
 //!
-//! * `steps`: what is due in each step, and what comes next.
-//! * `launch`: the processes of a generation, and what it hears from them.
-//! * `task`: what has no process but a future of this program.
+//! * `steps` has the action and the successor of each step.
+//! * `launch` starts the processes of a generation and handles their events.
+//! * `task` does the same for a generation that is a future instead of a process.
 
 mod launch;
 mod steps;
@@ -35,30 +35,29 @@ use crate::runtime::readiness::{ATTEMPT_TIMEOUT, FileStamp};
 use crate::runtime::running_plan::WorkerRef;
 use crate::runtime::task::{TaskHandle, Tasks};
 
-/// What all workers use.
+/// The services that all workers share.
 pub(in crate::runtime) struct WorkerContext {
     pub(in crate::runtime) os: Os,
     pub(in crate::runtime) notify: Option<NotifyServer>,
     pub(in crate::runtime) kernel: Inbox,
-    /// The kernel's actor, to which those of the workers are linked.
+    /// The dispatcher's actor, to which the workers' actors are linked.
     pub(in crate::runtime) actor: ActorRef<Turn>,
-    /// Harm on purpose.
+    /// The fault injector for `woodward chaos`.
     pub(in crate::runtime) faults: Faults,
-    /// Trees of a cluster.
+    /// The state of the failover groups.
     pub(in crate::runtime) groups: Groups,
-    /// What the tasks of this program do.
+    /// The task functions and checks of an embedding program.
     pub(in crate::runtime) tasks: Tasks,
 }
 
-/// What all generations of one child share.
+/// The data that all generations of one child share.
 pub(in crate::runtime) struct Child {
-    /// Full path.
+    /// The full path of the child.
     pub(in crate::runtime) path: Arc<str>,
-    /// Its plan.
     pub(in crate::runtime) plan: WorkerRef,
-    /// How long its `after_stop` hooks may take when nobody waits for them; `None`: as long as they want.
+    /// The timeout of the `after_stop` hooks after an unrequested exit, or `None` for no limit.
     pub(in crate::runtime) shutdown: Option<Duration>,
-    /// Its output; `None`: not captured.
+    /// The stream that captures its output, if the output is captured.
     pub(in crate::runtime) stream: Option<Stream>,
 }
 
@@ -72,65 +71,68 @@ impl Child {
         Child { path, plan, shutdown, stream }
     }
 
-    /// What is executed at the `first` start, or at a later one. Made when it is needed: most services run for weeks.
+    /// Returns the program for the `first` start or for a restart. It is built on demand to save memory,
+    /// since most services run for weeks.
     pub(super) fn program(&self, first: bool) -> Arc<Program> {
         let again = self.plan.command_on_restart.as_ref().filter(|_| !first);
         commands::program(&self.path, &self.plan, again.cloned().unwrap_or_else(|| self.plan.command.words()))
     }
 
-    /// It stands in a tree file under this very path; otherwise it was added at run time.
+    /// Returns whether a tree file defines the child at this path, as opposed to its being added at run time.
     pub(in crate::runtime) fn is_planned(&self) -> bool {
         *self.plan.path == *self.path
     }
 
-    /// Whether one that runs can be asked for its readiness again, with the same answer and nothing else happening.
+    /// Returns whether readiness can be established again for a running service, with a repeatable probe and
+    /// without rerunning hooks.
     pub(in crate::runtime) fn can_be_asked_again(&self) -> bool {
         self.plan.ready.as_ref().is_some_and(Probe::repeats) && self.plan.after_ready.is_empty()
     }
 }
 
-/// A hook that woodward itself has put there.
+/// Returns whether a hook was added by woodward itself, to remove a container or stop a unit.
 pub(super) fn is_own(command: &[String]) -> bool {
     command.first().is_some_and(|program| program == OWN)
 }
 
-/// Nothing has to be run or asked beside the main process: the kernel looks after it, without an actor.
+/// Returns whether a child has no hooks, readiness probe or stop command, so that it needs no actor.
 fn is_plain(plan: &WorkerPlan) -> bool {
     let hooks = [&plan.before_start, &plan.after_ready, &plan.after_stop];
     plan.ready.is_none() && plan.stop.command.is_none() && hooks.iter().all(|hooks| hooks.is_empty())
 }
 
-/// One generation of one child.
+/// The state of one generation of one child.
 pub(in crate::runtime) struct WorkerState {
     pub(in crate::runtime) context: Arc<WorkerContext>,
-    /// The child that it runs for.
+    /// The child that this generation belongs to.
     pub(in crate::runtime) child: Arc<Child>,
-    /// Number of the generation.
     pub(in crate::runtime) generation: Gen,
     first: bool,
     incident: Incident,
-    /// Another plan of the same process: what of it needs no restart holds from now on.
+    /// The plan from a later apply that did not restart this generation.
     later: Mutex<Option<WorkerRef>>,
-    /// Its reload commands run one after the other.
+    /// Serializes the generation's reload commands.
     reloading: OnceLock<Box<tokio::sync::Mutex<()>>>,
     log: Mutex<Log>,
 }
 
-/// What has happened, and what is next. One for each service that runs: what is large and rare is boxed.
+/// How far a generation has come, and what has happened to it. Every running service has one, so large and
+/// rare fields are boxed.
 pub(super) struct Log {
-    /// `None`: there is nothing to do.
+    /// The worker's actor, or `None` while it is idle.
     actor: Option<ActorRef<Look>>,
-    /// Something has happened since its actor last looked.
+    /// Whether the state has changed since the worker last examined it.
     unseen: bool,
     pub(super) step: Step,
     pub(super) aim: Aim,
     main: Main,
     helper: Helper,
+    /// The number of helper processes started so far.
     helpers: u32,
     left: Left,
     proof: Proof,
     killed: bool,
-    /// Its `after_stop` hooks have had their time, though nobody wants it to stop.
+    /// Whether the `after_stop` hooks have timed out after an unrequested exit.
     overdue: bool,
     pub(super) outcome: Option<Outcome>,
     pub(super) lazy: Lazy,
@@ -140,20 +142,23 @@ pub(super) struct Log {
     panic_next: bool,
 }
 
-/// What few services have.
+/// The fields that few services need.
 #[derive(Default)]
 struct Rare {
+    /// The stamp of the readiness file from before the start.
     mark: Option<FileStamp>,
+    /// The read end of the pipe of an `fd` probe.
     newline: Option<pipe::Receiver>,
+    /// The reason why the last readiness attempt failed.
     not_ready: Option<String>,
-    /// Until then no kill reaches a hook of our own; see [`crate::plan::container::TIDYING`].
+    /// Until this time, internal hooks are protected from a kill. See [`crate::plan::container::TIDYING`].
     tidies_until: Option<Time>,
-    /// Processes of this child the kernel had killed for want of memory when this one began, or when it was first limited;
-    /// `None`: its memory has no limit.
+    /// The child's count of OOM kills when this generation started or first got a memory limit. It is `None`
+    /// without a memory limit.
     starved: Option<u64>,
 }
 
-/// See the picture in [`super`].
+/// The steps of a generation. They are described in [`super`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     Opening,
@@ -172,7 +177,8 @@ pub(super) enum Step {
     Over,
 }
 
-/// What the kernel wants of it; grows only.
+/// What the dispatcher wants the generation to do. It only escalates, except that `Kill` drops back to `Stop`
+/// for the `after_stop` hooks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Aim {
     Run,
@@ -180,7 +186,7 @@ pub(super) enum Aim {
     Kill,
 }
 
-/// The main process.
+/// The state of the main process.
 #[derive(Debug)]
 enum Main {
     NotYet,
@@ -189,13 +195,14 @@ enum Main {
     Running {
         pid: i32,
     },
-    /// A task: it can be asked to end, and made to.
+    /// The generation is a running task instead of a process.
     Task(TaskHandle),
     Exited(Exit),
+    /// The process has exited, and no other process of the generation is left.
     Emptied(Exit),
 }
 
-/// The hook or stop command of the current step.
+/// The state of the hook or stop command of the current step.
 #[derive(Debug)]
 enum Helper {
     Idle,
@@ -203,7 +210,8 @@ enum Helper {
     Over(Result<ExitStatus, Box<SpawnError>>),
 }
 
-/// What hooks may have left behind where no main process vouches for emptiness.
+/// The state of the processes that hooks may have left behind, when there is no main process whose exit would
+/// clear them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Left {
     Unknown,
@@ -211,7 +219,7 @@ enum Left {
     Nothing,
 }
 
-/// The readiness condition.
+/// The state of the readiness condition.
 #[derive(Debug)]
 enum Proof {
     Wanted,
@@ -219,7 +227,7 @@ enum Proof {
     Holds,
 }
 
-/// How it ended: the last thing said of it.
+/// How the generation ended, which its final event reports.
 #[derive(Clone, Debug)]
 pub(super) enum Outcome {
     Failed(Box<StartError>),
@@ -231,14 +239,14 @@ impl Log {
         self.rare.get_or_insert_default()
     }
 
-    /// Notes whom the kernel has killed so far.
+    /// Stores the count of OOM kills against which later ones are detected.
     fn note_starved(&mut self, starved: Option<u64>) {
         if starved.is_some() || self.rare.is_some() {
             self.rare().starved = starved;
         }
     }
 
-    /// Another process of the same generation: what was of the one before is forgotten.
+    /// Resets the state for another process of the same generation, when a lazy service listens again.
     pub(super) fn begin_again(&mut self) {
         (self.main, self.helper, self.left) = (Main::NotYet, Helper::Idle, Left::Unknown);
         (self.proof, self.killed, self.outcome) = (Proof::Wanted, false, None);
@@ -247,7 +255,7 @@ impl Log {
 }
 
 impl WorkerState {
-    /// A generation that is to be started.
+    /// Creates the worker for a generation that has yet to be started.
     pub(in crate::runtime) fn new(
         context: Arc<WorkerContext>,
         child: Arc<Child>,
@@ -279,8 +287,8 @@ impl WorkerState {
         Arc::new(WorkerState { context, child, generation, first, incident, later, reloading, log })
     }
 
-    /// A generation that an earlier daemon started and the keeper still knows. `pid`: of its process, if it runs.
-    /// `ready`: it has been.
+    /// Creates the worker for a generation that an earlier daemon started. `pid` is its main process, if that
+    /// is still running, and `ready` is whether it had become ready.
     pub(in crate::runtime) fn adopted(
         context: Arc<WorkerContext>,
         child: Arc<Child>,
@@ -299,7 +307,7 @@ impl WorkerState {
             worker.say(WorkerEvent::Note("limits_missing", format!("cannot enforce its limits: {error}")));
         }
         worker.record_hooks(0);
-        // Somebody may have been killed while no daemon was there.
+        // Use the earlier count, so that OOM kills while no daemon was running are detected.
         let before = worker.context.os.killed_for_memory_before(&worker.child.path, generation.0);
         let starved = worker.starved().map(|now| before.unwrap_or(now));
         worker.lock().note_starved(starved);
@@ -313,13 +321,13 @@ impl WorkerState {
         }
         let (path, kill) = (&worker.child.path, worker.child.plan.stop.kill);
         if let Some(pid) = worker.context.os.adopt(path, generation.0, kill, worker.main_sink()) {
-            // At once: its row is published before the event comes.
+            // Set the PID now, because the row is published before the `Started` event arrives.
             worker.lock().main = Main::Running { pid };
         }
         worker
     }
 
-    /// A lazy one of an earlier daemon's that has no process: it listens again.
+    /// Creates the worker for an adopted lazy service that has no process and is listening.
     pub(in crate::runtime) fn resting(
         context: Arc<WorkerContext>,
         child: Arc<Child>,
@@ -334,7 +342,7 @@ impl WorkerState {
         worker
     }
 
-    /// Its plan has other limits: they hold for what runs.
+    /// Applies the resource limits of the updated plan to the running processes.
     pub(in crate::runtime) fn limit_anew(&self) {
         let resources = &self.plan().resources;
         if let Err(error) = self.context.os.limit_anew(&self.child.path, self.generation.0, resources) {
@@ -346,7 +354,7 @@ impl WorkerState {
         log.note_starved(before.or(starved));
     }
 
-    /// How far it is, for a kernel that has forgotten it.
+    /// Returns how far the generation has come, for an engine that is rebuilt after a panic.
     pub(in crate::runtime) fn fate(&self) -> Fate {
         match self.lock().step {
             Step::Opening | Step::Before(_) | Step::Launching => Fate::Starting,
@@ -355,7 +363,7 @@ impl WorkerState {
         }
     }
 
-    /// Gives it an actor, linked flat under the kernel.
+    /// Spawns an actor for this worker, linked directly to the dispatcher's actor.
     pub(in crate::runtime) fn spawn_actor(self: &Arc<WorkerState>) {
         self.spawn_actor_in(&mut self.lock());
     }
@@ -367,25 +375,27 @@ impl WorkerState {
         log.actor = Some(actor);
     }
 
-    /// Whether this is its actor.
+    /// Returns whether `actor` is this worker's current actor.
     pub(in crate::runtime) fn is_served_by(&self, actor: ActorId) -> bool {
         self.lock().actor.as_ref().is_some_and(|own| own.get_id() == actor)
     }
 
-    /// Begins, or goes on where it has waited for room: a plain one when the kernel looks after it next.
+    /// Wakes the worker's actor, to begin or to continue after waiting for the keeper. A plain child is
+    /// advanced by the dispatcher instead.
     pub(in crate::runtime) fn go_on(self: &Arc<WorkerState>) {
         if !self.is_plain() {
             self.record(|_| ());
         }
     }
 
-    /// Its actor has been told to, and has not come to that yet.
+    /// Returns whether the worker's actor has been woken but has not run yet.
     pub(in crate::runtime) fn is_about_to_go_on(&self) -> bool {
         let log = self.lock();
         log.actor.is_some() && (log.unseen || log.step == Step::Opening)
     }
 
-    /// Does what is due, in the kernel's turn; nothing for one that has an actor.
+    /// Takes the next steps of a plain child in the dispatcher's turn. It does nothing if the worker has an
+    /// actor.
     pub(in crate::runtime) fn take_steps(self: &Arc<WorkerState>) {
         let mut log = self.lock();
         if log.actor.is_some() {
@@ -396,17 +406,18 @@ impl WorkerState {
             self.look_at_all();
             self.advance();
         } else if log.unseen && log.step != Step::Over {
-            // It was plain when that happened; an apply has given it something to run.
+            // The child was plain when the event arrived, but an apply has since given it something to run.
             self.spawn_actor_in(&mut log);
         }
     }
 
-    /// What has happened so far is going to be looked at.
+    /// Clears the dirty flag before the state is examined.
     pub(super) fn look_at_all(&self) {
         self.lock().unseen = false;
     }
 
-    /// Whether its actor has nothing to do any more, or for the time being.
+    /// Detaches the actor if it has nothing to do for now. Returns whether it did, in which case the actor
+    /// must stop.
     pub(super) fn leaves(&self) -> bool {
         let mut log = self.lock();
         let leaves = !log.unseen && matches!(log.step, Step::Listening | Step::Serving | Step::Over);
@@ -416,15 +427,15 @@ impl WorkerState {
         leaves
     }
 
-    /// It is to stop: stop command, then signal.
+    /// Requests an orderly stop: first the stop command, then the stop signal.
     pub(in crate::runtime) fn ask(self: &Arc<WorkerState>) {
         self.record(|log| log.aim = log.aim.max(Aim::Stop));
     }
 
-    /// Everything of it is to be killed.
+    /// Kills all processes of the generation. The kill is delayed while an internal cleanup hook is running.
     pub(in crate::runtime) fn kill(self: &Arc<WorkerState>) {
         if let Some(until) = self.tidies_until() {
-            // Not everybody who wants a kill repeats it.
+            // Retry at the deadline, because not every caller repeats its kill.
             let worker = Arc::downgrade(self);
             tokio::spawn(async move {
                 tokio::time::sleep(until.since(clock::now())).await;
@@ -439,7 +450,7 @@ impl WorkerState {
         self.context.os.kill(&self.child.path, self.generation.0);
     }
 
-    /// A hook of our own runs and still has so much time.
+    /// Returns the deadline of the internal cleanup hook that is running, if it has not passed.
     fn tidies_until(&self) -> Option<Time> {
         let log = self.lock();
         let Step::After(n) = log.step else { return None };
@@ -447,29 +458,30 @@ impl WorkerState {
         log.rare.as_ref()?.tidies_until.filter(|until| is_own && clock::now() < *until)
     }
 
-    /// No worker can be found for it: everything of it is killed; `done` is called when nothing is left.
+    /// Kills the generation after its worker has panicked too often. `done` is called when no process is
+    /// left.
     pub(in crate::runtime) fn give_up(self: &Arc<WorkerState>, done: impl FnOnce() + Send + 'static) {
         self.kill();
         self.context.os.clear(&self.child.path, self.generation.0, Box::new(done));
     }
 
-    /// The next look panics.
+    /// Makes the worker panic at its next step.
     #[cfg(test)]
     pub(in crate::runtime) fn fault(self: &Arc<WorkerState>) {
         self.record(|log| log.panic_next = true);
     }
 
-    /// It has been started and has not ended, as far as is known here; the keeper may know more.
+    /// Returns whether the main process or task has been launched and no exit has been reported yet.
     pub(in crate::runtime) fn is_launched(&self) -> bool {
         matches!(self.lock().main, Main::Launched | Main::Running { .. } | Main::Task(_))
     }
 
-    /// Whoever has it may run a reload command.
+    /// Returns the lock that a reload command must hold.
     pub(super) fn reloading(&self) -> &tokio::sync::Mutex<()> {
         self.reloading.get_or_init(Box::default)
     }
 
-    /// The main process, while one runs.
+    /// Returns the PID of the main process while it is running.
     pub(in crate::runtime) fn pid(&self) -> Option<i32> {
         match self.lock().main {
             Main::Running { pid } => Some(pid),
@@ -477,20 +489,21 @@ impl WorkerState {
         }
     }
 
-    /// Its main process was stopped by a signal and does nothing.
+    /// Returns whether the main process is paused, for example by SIGSTOP.
     pub(super) fn is_suspended(&self) -> bool {
         self.pid().is_some_and(os::is_suspended)
     }
 
-    /// Why the last attempt to prove its readiness did not succeed.
+    /// Returns the reason why the last readiness attempt failed.
     pub(in crate::runtime) fn not_ready(&self) -> Option<String> {
         self.lock().rare.as_ref()?.not_ready.clone()
     }
 
-    /// What was there before the start is the last generation's.
+    /// Records the stamp of the readiness file before the start, so that a file from the previous generation
+    /// does not count.
     pub(super) async fn prepare(&self) {
         if let (Step::Opening, Some(Probe::File { path, .. })) = (self.step(), &self.child.plan.ready) {
-            // A file server that does not answer holds up neither the start nor a stop for ever.
+            // The timeout keeps an unresponsive file server from blocking the start or a stop.
             if let Ok(mark) = tokio::time::timeout(ATTEMPT_TIMEOUT, FileStamp::of(path)).await {
                 self.lock().rare().mark = Some(mark);
             }
@@ -501,13 +514,14 @@ impl WorkerState {
         is_plain(&self.child.plan) && is_plain(&self.plan())
     }
 
-    /// The plan that holds for what needs no restart: stop command and signal, `after_stop`, health.
+    /// Returns the latest plan. It applies to what can change without a restart, such as the stop command,
+    /// the stop signal, `after_stop` and health checks.
     pub(in crate::runtime) fn plan(&self) -> WorkerRef {
         let later = self.later.lock().unwrap_or_else(PoisonError::into_inner);
         later.as_ref().unwrap_or(&self.child.plan).clone()
     }
 
-    /// Another plan of the same process.
+    /// Replaces the plan of a generation that keeps running.
     pub(in crate::runtime) fn replan(&self, plan: WorkerRef) {
         *self.later.lock().unwrap_or_else(PoisonError::into_inner) = Some(plan);
         if !matches!(
@@ -518,12 +532,12 @@ impl WorkerState {
         }
     }
 
-    /// The condition holds.
+    /// Records that the readiness condition is met.
     pub(super) fn holds(self: &Arc<WorkerState>) {
         self.record(|log| log.proof = Proof::Holds);
     }
 
-    /// The condition does not hold yet.
+    /// Records why the readiness condition is not met yet.
     pub(super) fn holds_not(&self, why: &str) {
         self.lock().rare().not_ready = Some(why.to_owned());
         self.say(WorkerEvent::ProbeFailed);
@@ -533,21 +547,23 @@ impl WorkerState {
         self.child.plan.ready == Some(Probe::Notify)
     }
 
-    /// The pressure on it now.
+    /// Returns the current resource pressure on the generation.
     pub(in crate::runtime) fn pressure(&self) -> Pressure {
         self.context.os.pressure(&self.child.path, self.generation.0)
     }
 
+    /// Sends an event to the dispatcher.
     pub(super) fn say(&self, event: WorkerEvent) {
         self.context.kernel.post(Input::WorkerEvent { generation: self.generation, event });
     }
 
+    /// Changes the progress and wakes the worker, in its actor or through the dispatcher.
     pub(super) fn record(self: &Arc<WorkerState>, change: impl FnOnce(&mut Log)) {
         let mut log = self.lock();
         change(&mut log);
         let known = std::mem::replace(&mut log.unseen, true);
         match &log.actor {
-            // A failed send means a failed actor: the next one looks at everything anyway.
+            // A send fails only if the actor has failed, and its replacement examines the whole state anyway.
             Some(actor) => drop(actor.cast(Look)),
             None if log.step == Step::Over => {}
             None if !self.is_plain() => self.spawn_actor_in(&mut log),

@@ -1,4 +1,5 @@
-//! What a generation runs: its main process, its hooks and probes, and what it hears from them.
+//! Starts the main process, hooks and probes of a generation, and handles their events and sd_notify
+//! messages.
 
 use std::fs::OpenOptions;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
@@ -76,8 +77,8 @@ impl WorkerState {
         });
     }
 
-    /// A pipe whose end for the child is open for both directions, so that the child is never killed by SIGPIPE when
-    /// nobody reads.
+    /// Creates the pipe of an `fd` probe and returns the service's end. That end is also open for reading, so
+    /// that the service never gets SIGPIPE when no daemon is reading.
     fn newline_pipe(&self) -> std::io::Result<OwnedFd> {
         let (writer, reader) = pipe::pipe()?;
         let writer = writer.into_blocking_fd()?;
@@ -90,7 +91,8 @@ impl WorkerState {
         Ok(both.into())
     }
 
-    /// The end of the former daemon's pipe.
+    /// Returns the read end of the `fd` probe's pipe, which the keeper has held since an earlier daemon
+    /// created it.
     pub(super) fn kept_newline_pipe(&self) -> Option<pipe::Receiver> {
         let kept = self.context.os.kept(&self.newline_name())?;
         pipe::Receiver::from_owned_fd(OwnedFd::try_clone(&kept).ok()?).ok()
@@ -100,6 +102,7 @@ impl WorkerState {
         format!("newline {}", self.child.path)
     }
 
+    /// Returns the callback that receives the events of the main process.
     pub(super) fn main_sink(self: &Arc<WorkerState>) -> Box<dyn FnMut(ProcessEvent) + Send> {
         let worker = self.clone();
         Box::new(move |event| {
@@ -129,7 +132,8 @@ impl WorkerState {
         })
     }
 
-    /// Whether the keeper has room for another start. If not, the same step is taken again when the kernel says so.
+    /// Returns whether the keeper has capacity for another start. If not, the worker is queued and repeats
+    /// its step later.
     pub(super) fn finds_room(&self) -> bool {
         let has_room = self.context.os.room_for_starts() > 0;
         if !has_room {
@@ -138,7 +142,8 @@ impl WorkerState {
         has_room
     }
 
-    /// Runs a helper, if there is room; its end is found in the log. Never a next step: it has to be waited for.
+    /// Starts a hook or stop command if the keeper has capacity. Its result arrives in `Progress::helper`.
+    /// Always returns `None`, because the step must wait.
     pub(super) fn help(self: &Arc<WorkerState>, command: &[String], additions: Additions) -> Option<Step> {
         if !self.finds_room() {
             return None;
@@ -165,7 +170,7 @@ impl WorkerState {
         None
     }
 
-    /// The limits may have been changed since it was started.
+    /// Gives a program the latest resource limits, which may have changed since the generation started.
     fn with_limits(&self, mut program: Arc<Program>) -> Arc<Program> {
         let plan = self.plan();
         if program.resources != plan.resources {
@@ -203,14 +208,14 @@ impl WorkerState {
         });
     }
 
-    /// A number for a helper that is not one of the steps.
+    /// Allocates a number for a helper that is not part of a step, such as a probe or a reload command.
     pub(in crate::runtime::worker) fn next_helper(&self) -> u32 {
         let mut log = self.lock();
         log.helpers += 1;
         log.helpers
     }
 
-    /// Kills one helper.
+    /// Kills one helper process.
     pub(in crate::runtime::worker) fn kill_helper(&self, number: u32) {
         let (path, generation) = (&self.child.path, self.generation.0);
         self.context.os.signal(path, generation, Role::Helper(number), libc::SIGKILL, Scope::Main);
@@ -221,6 +226,7 @@ impl WorkerState {
         self.is_ready_by_word() || self.child.plan.health.as_ref().is_some_and(watchdog)
     }
 
+    /// Subscribes to the generation's sd_notify messages.
     pub(super) fn listen(self: &Arc<WorkerState>) {
         let Some(server) = &self.context.notify else { return };
         let worker = self.clone();
@@ -244,7 +250,7 @@ impl WorkerState {
         });
     }
 
-    /// Another process is the main one from now on, by the service's own word.
+    /// Handles `MAINPID=`, with which the service names another process as its main process.
     fn follow(&self, pid: i32) {
         if self.pid() != Some(pid) && !self.context.os.follow(&self.child.path, self.generation.0, pid) {
             let text = format!("MAINPID={pid} is ignored: the process does not belong to this service");
@@ -252,13 +258,14 @@ impl WorkerState {
         }
     }
 
-    /// How many of its processes the kernel has killed for want of memory so far; `None`: its memory has no limit.
+    /// Returns how many of the child's processes the OOM killer has killed so far, or `None` if it has no
+    /// memory limit.
     pub(super) fn starved(&self) -> Option<u64> {
         self.plan().resources.memory_max?;
         Some(self.context.os.killed_for_memory(&self.child.path).unwrap_or(0))
     }
 
-    /// Says so, if the kernel has killed something of it because its memory was used up.
+    /// Reports it if the OOM killer has killed a process of this generation.
     pub(super) fn look_for_starvation(&self, exit: Exit) {
         let now = self.starved();
         let before = self.lock().rare.as_ref().and_then(|rare| rare.starved);
@@ -284,7 +291,7 @@ impl WorkerState {
         ]
     }
 
-    /// `MAINPID`, for a command of a service that runs.
+    /// Returns the `MAINPID` variable for a helper command, or nothing if there is no main process.
     pub(in crate::runtime) fn main_pid(&self) -> Additions {
         self.pid().map(|pid| ("MAINPID", pid.to_string())).into_iter().collect()
     }

@@ -1,4 +1,6 @@
-//! From step to step: what is due now, and what comes next. See the picture in [`super::super`].
+//! The action and the successor of each step. The steps are described in [`super::super`].
+//!
+//! A step function returns the next step, or `None` if it has to wait for an event.
 
 use std::sync::Arc;
 
@@ -14,7 +16,7 @@ use crate::runtime::groups::pending_hooks::PendingHooks;
 use crate::runtime::worker::{StartError, WorkerEvent, commands, probing};
 
 impl WorkerState {
-    /// Does what is due now.
+    /// Takes steps until one has to wait.
     pub(in crate::runtime::worker) fn advance(self: &Arc<WorkerState>) {
         loop {
             let step = self.step();
@@ -44,7 +46,7 @@ impl WorkerState {
         }
     }
 
-    /// What was written so far was the last generation's.
+    /// Attributes further output to this generation.
     pub(super) fn open(&self) -> Step {
         if let Some(stream) = &self.child.stream {
             stream.begin(self.generation.0, self.incident.0);
@@ -100,7 +102,7 @@ impl WorkerState {
         }
     }
 
-    /// The main process has been executed and has not ended, as far as the current step knows.
+    /// Runs any of the steps in which the main process is expected to be running.
     fn living(self: &Arc<WorkerState>, step: Step) -> Option<Step> {
         if let Some(exit) = self.ended().filter(|_| step != Step::Commanding) {
             self.look_for_starvation(exit);
@@ -165,7 +167,7 @@ impl WorkerState {
             (Helper::Over(end), hook) => match verdict("after_ready", hook, end) {
                 Ok(()) => Some(Step::Greeting(n + 1)),
                 Err(why) => {
-                    // The start has failed: no time to stop is due to what was never ready.
+                    // The start has failed, and a service that was never ready gets no shutdown timeout.
                     self.context.os.kill(&self.child.path, self.generation.0);
                     Some(self.ends(Outcome::Failed(why.into())))
                 }
@@ -186,12 +188,13 @@ impl WorkerState {
         Step::Commanding
     }
 
+    /// Sends the stop signal, or kills the generation if that is the goal.
     pub(super) fn signal(&self) -> Step {
         {
             let log = self.lock();
             if let Main::Task(task) = &log.main {
                 match log.aim {
-                    // The kill may have come before there was anything to kill.
+                    // The kill may have been requested before the task existed.
                     Aim::Kill => task.pull(),
                     Aim::Run | Aim::Stop => task.ask(),
                 }
@@ -206,7 +209,7 @@ impl WorkerState {
         };
         let (os, path, generation) = (&self.context.os, &self.child.path, self.generation.0);
         match self.lock().aim {
-            // The kill may have come before there was anything to kill.
+            // The kill may have been requested before the process existed.
             Aim::Kill => os.kill(path, generation),
             Aim::Run | Aim::Stop => {
                 os.signal(path, generation, Role::Main, stop.signal, scope);
@@ -220,7 +223,7 @@ impl WorkerState {
         Step::Signalled
     }
 
-    /// The outcome is settled, what is left of it must go.
+    /// Stores the outcome, unless there already is one, and returns the step that waits for the cleanup.
     pub(in crate::runtime::worker) fn ends(&self, outcome: Outcome) -> Step {
         self.seek_no_more();
         let mut log = self.lock();
@@ -243,7 +246,7 @@ impl WorkerState {
         log.left = Left::Unknown;
         log.overdue = false;
         if log.aim == Aim::Kill {
-            // That was for the process. The hooks have until the kill is repeated.
+            // That kill was meant for the main process. The hooks may run until the kill is repeated.
             log.killed = true;
             log.aim = Aim::Stop;
         }
@@ -260,7 +263,8 @@ impl WorkerState {
                 tokio::time::sleep(time).await;
                 if let Some(worker) = worker.upgrade() {
                     worker.record(|log| {
-                        // A lazy one may have run again since: these are other hooks then.
+                        // A lazy service may have run again in the meantime, and its later hooks have their
+                        // own timeout.
                         log.overdue |= matches!(log.step, Step::After(_)) && log.lazy.since == began;
                     });
                 }
@@ -326,7 +330,7 @@ impl WorkerState {
         let groups = &self.context.groups;
         let Some(run) = groups.hooks_directory(&self.child.path) else { return };
         let plan = self.plan();
-        // Our own hooks remove a container or stop a unit, which the next start does too.
+        // Internal hooks are left out. They remove a container or stop a unit, which the next start does too.
         let commands = plan.after_stop.iter().skip(first).filter(|command| !is_own(command));
         let variables = groups.additions(&self.child.path).into_iter();
         let hooks = PendingHooks {
@@ -340,7 +344,7 @@ impl WorkerState {
         hooks.save(run);
     }
 
-    /// Kills what hooks left behind; whether nothing is left.
+    /// Kills the processes that hooks left behind. Returns `true` once they are gone.
     fn sweep(self: &Arc<WorkerState>) -> bool {
         let mut log = self.lock();
         match log.left {
@@ -370,7 +374,7 @@ impl WorkerState {
             (log.outcome.take(), log.lazy.told)
         };
         self.say(match outcome {
-            // A lazy service is ready before its process is: a start that fails is an end.
+            // A lazy service already counts as started, so a failed start is reported as an exit.
             Some(Outcome::Failed(why)) if told => {
                 self.say(WorkerEvent::Cause(why.text));
                 WorkerEvent::Ended(Exit::Reason(Reason::FailedStart))
@@ -400,7 +404,7 @@ impl WorkerState {
         (aim, self.take_helper())
     }
 
-    /// The helper; what is over is taken note of once.
+    /// Returns the state of the helper. A result is returned only once, after which the helper is idle.
     fn take_helper(&self) -> Helper {
         let mut log = self.lock();
         match log.helper {
@@ -411,7 +415,7 @@ impl WorkerState {
     }
 }
 
-/// Whether a hook succeeded; if not, one clause: `before_start mkfifo: exit 1`.
+/// Converts the exit of a hook into a result. The error reads like `before_start mkfifo: exit 1`.
 fn verdict(
     which: &str,
     hook: Option<&Vec<String>>,

@@ -1,7 +1,8 @@
-//! A generation that is a task: a future of this program instead of a process.
+//! Runs a generation that is a task instead of a process.
 //!
-//! It is started, asked to end and made to end where a process would be forked, signalled and killed; its end is said in
-//! OTP's words. What it holds goes with the future, so that there is nothing left to be cleared.
+//! A task is spawned, requested to stop and aborted where a process would be forked, signalled and killed.
+//! Its exit is reported as an OTP exit reason. Its resources are dropped with its future, so there is nothing
+//! to clean up.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,16 +14,16 @@ use crate::runtime::health::Life;
 use crate::runtime::task::{self, Body, Place, Words};
 use crate::runtime::worker::WorkerEvent;
 
-/// Time for a task that is dropped to come to a point of waiting.
+/// How long an aborted task may take to reach an `.await` before it is abandoned.
 const UNBLOCKED: Duration = Duration::from_secs(2);
 
 impl WorkerState {
-    /// Whether it is a task that runs.
+    /// Returns whether the generation is a running task.
     pub(in crate::runtime) fn is_task(&self) -> bool {
         matches!(self.lock().main, Main::Task(_))
     }
 
-    /// It is dropped; if it blocks its thread it is given up.
+    /// Aborts the task, and abandons it if it is still blocking its thread after [`ABORT_TIMEOUT`].
     pub(super) fn drop_task(self: &Arc<WorkerState>) {
         if let Main::Task(task) = &self.lock().main {
             task.pull();
@@ -62,7 +63,7 @@ impl WorkerState {
             };
             worker.record(|log| log.main = Main::Emptied(Exit::Reason(reason)));
         };
-        // Locked until the reins are in: a task that ends at once is heard after that.
+        // Hold the lock until the handle is stored, so that the exit of a very short task is not overwritten.
         let mut log = self.lock();
         let (path, arguments) = (self.child.path.clone(), self.child.plan.environment.clone());
         let place = Place { path, generation: self.generation.0, arguments };
