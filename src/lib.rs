@@ -1,22 +1,72 @@
-//! woodward: supervision trees by Erlang's rules for the services of a machine.
+//! woodward is a process supervisor for Linux that applies Erlang/OTP supervision trees to ordinary services.
+//!
+//! This crate is both the `woodward` program and a library. The library's API is the [`embed`] module, which
+//! runs a supervision tree inside your own program. Its children can be operating system processes
+//! ([`embed::Service`]) and async tasks ([`embed::Task`]).
+//!
+//! ```
+//! use woodward::embed::{Builder, Service, Strategy, Supervisor, Task};
+//!
+//! # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+//! // If the driver exits, the poller restarts with it. If the poller fails, it restarts alone.
+//! let tree = Supervisor::new("telescope")
+//!     .strategy(Strategy::RestForOne)
+//!     .child(Service::new("driver", ["sleep", "1000"]))
+//!     .child(Task::new("poller", |task| async move { Ok(task.stopped().await) }));
+//!
+//! let running = Builder::new(tree).start().await?;
+//! assert!(running.ready().await);
+//! running.control().restart("telescope/driver").await?;
+//! running.stop().await?;
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! # })?;
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! # Features
+//!
+//! All features are on by default. A program that only embeds a tree can set `default-features = false`.
+//!
+//! | Feature | Adds |
+//! |---|---|
+//! | `full` | The complete command line and socket API, systemd units, importers and clusters |
+//! | `config` | Settings files; implied by `full` |
+//! | `tls` | HTTPS for etcd, webhooks and the web console; needs `full` |
+//! | `smtp` | Email through an SMTP server instead of `sendmail`; needs `full` |
+//! | `top` | The terminal UI; needs `full` |
+//! | `web` | The web console; needs `full` |
+//!
+//! # Other modules
+//!
+//! The remaining modules are internals of the program and are hidden from this documentation. Items that were
+//! public in a release keep compiling, but new code should use only [`embed`].
 
 // `println!` and `eprintln!` panic when the write fails, for example on a full disk. A keeper or a gate must
 // survive that.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
 #[cfg(feature = "full")]
+#[doc(hidden)]
 pub mod acs;
 #[cfg(feature = "full")]
 mod alert;
 #[cfg(feature = "full")]
 mod audit;
 #[cfg(feature = "full")]
+mod chaos;
+#[cfg(feature = "full")]
+#[doc(hidden)]
 pub mod cli;
 #[cfg(not(feature = "full"))]
 #[path = "cli/small.rs"]
+#[doc(hidden)]
 pub mod cli;
 #[cfg(feature = "full")]
+#[doc(hidden)]
 pub mod cluster;
+#[cfg(feature = "full")]
+mod container;
+#[doc(hidden)]
 pub mod control;
 mod daemon;
 mod diagnostic;
@@ -24,25 +74,47 @@ pub mod embed;
 #[cfg(feature = "full")]
 mod guard;
 #[cfg(feature = "full")]
+#[doc(hidden)]
 pub mod import;
 mod input;
+#[cfg(feature = "full")]
+mod log_search;
+#[cfg(feature = "full")]
+mod net;
+#[cfg(feature = "full")]
+mod operations;
+#[doc(hidden)]
 pub mod os;
 #[cfg(feature = "full")]
 mod pacemaker;
 mod plan;
+#[doc(hidden)]
 pub mod record;
 #[doc(hidden)]
 pub mod report;
+#[doc(hidden)]
 pub mod runtime;
 mod secrets;
+#[doc(hidden)]
 pub mod settings;
 #[cfg(feature = "full")]
+mod simulate;
+#[cfg(feature = "full")]
+#[doc(hidden)]
 pub mod store;
+#[cfg(feature = "full")]
+mod systemd;
+#[doc(hidden)]
 pub mod tree;
 #[cfg(feature = "full")]
+mod ui;
+#[cfg(feature = "full")]
+#[doc(hidden)]
 pub mod units;
+mod values;
 #[cfg(test)]
 #[path = "../tests/support/wait.rs"]
 mod wait;
 #[cfg(feature = "full")]
+#[doc(hidden)]
 pub mod web;

@@ -6,11 +6,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The rooms of `src/`, each knowing only those before it. `engine`, `keeper` and `capi` are crates of their own.
-const ROOMS: [&str; 27] = [
+const ROOMS: [&str; 36] = [
     "engine",
     "keeper",
     "secrets",
     "input",
+    "values",
     "diagnostic",
     "report",
     "plan",
@@ -20,18 +21,26 @@ const ROOMS: [&str; 27] = [
     "acs",
     "settings",
     "os",
+    "net",
     "store",
     "record",
+    "log_search",
     "runtime",
     "alert",
     "cluster",
     "control",
-    "pacemaker",
+    "ui",
     "embed",
     "web",
     "audit",
     "guard",
     "daemon",
+    "operations",
+    "pacemaker",
+    "systemd",
+    "container",
+    "chaos",
+    "simulate",
     "cli",
     "capi",
 ];

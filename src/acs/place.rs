@@ -449,7 +449,7 @@ fn warn_unknown(report: &mut Report, deployment: &Deployment) {
 }
 
 fn near(name: &str, known: &BTreeSet<&str>) -> Option<String> {
-    crate::diagnostic::nearest(name, known.iter().copied()).map(|known| format!("did you mean {known}?"))
+    crate::values::nearest(name, known.iter().copied()).map(|known| format!("did you mean {known}?"))
 }
 
 impl Deployment {

@@ -10,7 +10,7 @@ use std::fmt::Write;
 use super::kept;
 use super::model::Lang;
 use super::place::{Placed, Placement};
-use crate::diagnostic::durations::show;
+use crate::values::durations::show;
 
 /// The tree file from which the fixed text is copied.
 const REAL: &str = include_str!("../../supervisors/acs-real.toml");

@@ -243,5 +243,5 @@ impl<'a, 'i> Element<'a, 'i> {
 
 /// Returns a hint that suggests the closest known name, if one is close enough.
 fn near(name: &str, known: &[&str]) -> Option<String> {
-    crate::diagnostic::nearest(name, known.iter().copied()).map(|known| format!("did you mean {known}?"))
+    crate::values::nearest(name, known.iter().copied()).map(|known| format!("did you mean {known}?"))
 }

@@ -31,6 +31,6 @@ impl Address {
 
     /// Returns whether traffic to this address stays on this host.
     pub(super) fn is_loopback(&self) -> bool {
-        crate::store::http::is_loopback(&self.host)
+        crate::net::http::is_loopback(&self.host)
     }
 }

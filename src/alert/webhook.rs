@@ -12,9 +12,9 @@ use url::Position;
 use super::Miss;
 use super::address::Address;
 use super::notification::Notification;
+use crate::net::http::{self, Connection, Place};
+use crate::net::tls::{Files, Tls};
 use crate::secrets::hide_webhook;
-use crate::store::http::{self, Connection, Place};
-use crate::store::tls::{Files, Tls};
 
 /// After this time the next address of the host is tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);

@@ -6,15 +6,12 @@ use std::time::Duration;
 
 use hyper::Method;
 
-use super::act::ProgressPrinter;
-use super::last;
-use super::run::id_of;
-use super::style::{Style, WIDTH};
-use super::target::{Target, misread};
-use super::wait::{self, Timeout, Wait};
 use crate::control::client::{Client, Endpoint, encode};
 use crate::control::message::Step;
+use crate::control::offline;
+use crate::control::target::{Target, misread};
 use crate::control::waiting::describe;
+use crate::daemon::trees::id_of;
 use crate::daemon::trees::{absolute, through_links, variable};
 use crate::os::clock;
 use crate::plan::diff::Effect;
@@ -23,6 +20,9 @@ use crate::runtime::apply::{Forecast, PathForecast, What};
 use crate::runtime::apply_first;
 use crate::runtime::values::ChangedValue;
 use crate::runtime::view::{Kind, Row, State};
+use crate::ui::progress::ProgressPrinter;
+use crate::ui::style::{Style, WIDTH};
+use crate::ui::wait::{self, Timeout, Wait};
 
 /// The summary names at most this many services that are not up.
 const MAX_NAMED: usize = 3;
@@ -258,8 +258,10 @@ fn endpoints<'c>(client: &'c Client, args: &Args) -> Result<Vec<&'c Endpoint>, F
             Err(problem) => return Err(problem.into()),
         }
     }
-    Err(id
-        .map_or_else(|| refused.map_or_else(last::absent, Failure::from), |id| which_daemon(file, &id, &all)))
+    Err(id.map_or_else(
+        || refused.map_or_else(offline::absent, Failure::from),
+        |id| which_daemon(file, &id, &all),
+    ))
 }
 
 /// The error for a new tree when there are several daemons that could take it.

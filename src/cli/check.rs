@@ -5,11 +5,11 @@ use std::process::ExitCode;
 
 use serde_json::{Value, json};
 
-use super::contain;
-use super::run::installed;
+use crate::container;
 use crate::daemon::capacity;
+use crate::daemon::trees::installed;
 use crate::daemon::trees::{splits, unread};
-use crate::diagnostic::{Diagnostic, Severity, encoding};
+use crate::diagnostic::{Diagnostic, Severity};
 use crate::input::{self, limits};
 use crate::plan::{Plan, failing, together};
 use crate::record::format;
@@ -17,6 +17,7 @@ use crate::report::{self, Code, Failure};
 use crate::secrets::hide;
 use crate::settings;
 use crate::tree::{self, Options};
+use crate::values::encoding;
 
 /// Check tree files for errors
 #[derive(clap::Args)]
@@ -119,7 +120,7 @@ fn check(file: &Path, options: &Options, strict: bool) -> Checked {
         Err(errors) => (None, errors),
     };
     let mut text: String = diagnostics.iter().map(|diagnostic| format!("{diagnostic}\n")).collect();
-    let missing = plan.as_ref().map(contain::missing_images).unwrap_or_default();
+    let missing = plan.as_ref().map(container::missing_images).unwrap_or_default();
     text.extend(missing.iter().map(|missing| format!("warning: {missing}\n")));
     let summary = summary(&diagnostics);
     let note = plan.as_ref().and_then(|plan| remark(plan, file));

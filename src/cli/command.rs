@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use woodward_keeper::init::{self, Command, Reach};
 
-use crate::diagnostic::quantities;
 use crate::report::Failure;
+use crate::values::quantities;
 
 /// The options for supervising a single command.
 #[cfg_attr(feature = "full", derive(clap::Args))]

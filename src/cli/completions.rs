@@ -10,7 +10,7 @@ use clap::{Arg, Command};
 use clap_complete::Shell;
 
 use super::help;
-use super::target::Target;
+use crate::control::target::Target;
 use crate::report::{self, Code};
 use crate::runtime::view::Row;
 

@@ -6,20 +6,20 @@ use std::process::ExitCode;
 
 use hyper::Method;
 
-use super::last::Last;
-use super::logs::filter::{self, Filter};
 use super::logs::paths::{self, Query, Scope, Selected};
-use super::style::Style;
-use super::target::{Target, hear_each, misread};
 use crate::control::client::{Client, Endpoint, encode};
 use crate::control::message::Dropped;
-use crate::diagnostic::durations::lasted;
+use crate::control::offline::Last;
+use crate::control::target::{Target, hear_each, misread};
+use crate::log_search::filter::{self, Filter};
 use crate::os::clock;
 use crate::record::fact::FactLine;
 use crate::record::steady::steady;
 use crate::record::{format, history};
 use crate::report::{self, Code, Failure};
 use crate::settings::Setting;
+use crate::ui::style::Style;
+use crate::values::durations::lasted;
 
 /// Show the event log
 #[derive(clap::Args)]

@@ -4,10 +4,10 @@ use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use super::last;
-use super::target::{Target, host};
+use crate::control::offline;
 use crate::control::places::Kept;
 use crate::control::resolve;
+use crate::control::target::{Target, host};
 use crate::report::{self, Code, Failure};
 
 /// Delete the history of a tree that is not running
@@ -45,8 +45,9 @@ fn forget(args: &Args) -> Result<(), Failure> {
         let Some(of_it) = kept.get(asked) else {
             let failure =
                 Failure::usage(format!("cannot forget {asked}: no tree of that name has a history"));
-            let has =
-                |kept: &Kept| last::facts(kept).is_some_and(|all| all.iter().any(|fact| fact.path == asked));
+            let has = |kept: &Kept| {
+                offline::facts(kept).is_some_and(|all| all.iter().any(|fact| fact.path == asked))
+            };
             if let Some((first, _)) = kept.iter().find(|(_, kept)| has(kept)) {
                 return Err(failure.hint(format!(
                     "it shares its history with {first}; to delete both, run `woodward forget {first}`"
@@ -57,7 +58,7 @@ fn forget(args: &Args) -> Result<(), Failure> {
                 None => failure.hint("run `woodward status` to list the trees"),
             });
         };
-        let facts = last::facts(of_it).unwrap_or_default();
+        let facts = offline::facts(of_it).unwrap_or_default();
         let runs = |id: &String| id == asked || facts.iter().any(|fact| fact.path == *id);
         let served = of_it.run.as_deref().and_then(woodward_keeper::served).is_some();
         if served || running.iter().any(runs) {

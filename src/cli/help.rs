@@ -3,8 +3,8 @@
 
 use clap::Command;
 
-use super::style::WIDTH;
 use crate::report::Code;
+use crate::ui::style::WIDTH;
 
 /// The headings of `woodward --help`, each with its commands.
 const GROUPS: &[(&str, &[&str])] = &[

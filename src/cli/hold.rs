@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::act::{ChildRequest, RequestArgs, act};
 use super::selection::Selection;
-use crate::diagnostic::quantities;
+use crate::values::quantities;
 
 /// Suspend automatic restarts until `release`
 #[derive(clap::Args)]

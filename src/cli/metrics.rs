@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use super::last;
-use super::target::{self, Target, warn_of};
+use crate::control::offline;
+use crate::control::target::{self, Target, warn_of};
 use crate::report::{self, Code, Failure};
 use crate::web::metrics::{self, Told};
 
@@ -27,7 +27,7 @@ pub fn run(args: Args) -> ExitCode {
 
 fn print(args: &Args) -> Result<Code, Failure> {
     let failed_trees = |running: &[String]| {
-        last::failed(&last::not_running(
+        offline::failed(&offline::not_running(
             &target::host(),
             args.state.as_deref(),
             args.target.is_settled(),

@@ -7,17 +7,12 @@
 
 mod act;
 mod apply;
-mod attend;
 mod availability;
 mod chaos;
 mod check;
 mod cluster;
 mod command;
 mod completions;
-mod contain;
-mod detach;
-mod detail;
-mod differing;
 mod events;
 mod forget;
 mod guard;
@@ -26,15 +21,11 @@ mod hints;
 mod hold;
 mod import;
 mod is_up;
-mod last;
 mod logs;
 mod manual;
 mod metrics;
-mod ocf;
 mod pacemaker;
-mod page;
 mod plan;
-mod ready;
 mod reference;
 mod release;
 mod reload;
@@ -50,17 +41,12 @@ mod simulate;
 mod start;
 mod status;
 mod stop;
-mod story;
-mod style;
-mod svg;
 mod sweep;
-mod target;
 #[cfg(feature = "top")]
 mod top;
 mod trees;
 mod units;
 mod upgrade;
-mod wait;
 #[cfg(feature = "web")]
 mod web;
 mod why;
@@ -69,7 +55,10 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
+use crate::container;
 use crate::os::stage;
+use crate::pacemaker::agent;
+use crate::systemd::{attend, generator, ready};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand, ValueHint};
 
@@ -96,7 +85,7 @@ enum Verb {
     #[command(hide = true)]
     Attend(attend::Args),
     #[command(hide = true)]
-    Contain(contain::Args),
+    Contain(container::Args),
     #[command(hide = true)]
     Trial(daemon::Args),
     Check(check::Args),
@@ -132,14 +121,14 @@ enum Verb {
     Upgrade(upgrade::Args),
     Units(units::Args),
     #[command(hide = true)]
-    Generator(units::generator::Args),
+    Generator(generator::Args),
     Sweep(sweep::Args),
     Forget(forget::Args),
     Ready(Box<ready::Args>),
     Guard(guard::Args),
     Pacemaker(pacemaker::Args),
     #[command(hide = true)]
-    Ocf(ocf::Args),
+    Ocf(agent::Args),
     Completions(completions::Args),
     #[command(hide = true)]
     Complete(completions::CompleteArgs),
@@ -177,7 +166,7 @@ pub fn main() -> ExitCode {
         Verb::Run(args) => run::run(args),
         Verb::Daemon(args) => daemon::run(args),
         Verb::Attend(args) => attend::run(args),
-        Verb::Contain(args) => contain::run(args),
+        Verb::Contain(args) => container::run(args),
         Verb::Trial(args) => trial::run(args),
         Verb::Check(args) => check::run(args),
         Verb::Import(args) => import::run(args),
@@ -211,13 +200,13 @@ pub fn main() -> ExitCode {
         Verb::Trees(args) => trees::run(&args),
         Verb::Upgrade(args) => upgrade::run(args),
         Verb::Units(args) => units::run(args),
-        Verb::Generator(args) => units::generator::run(&args),
+        Verb::Generator(args) => generator::run(&args),
         Verb::Sweep(args) => sweep::run(args),
         Verb::Forget(args) => forget::run(args),
         Verb::Ready(args) => ready::run(*args),
         Verb::Guard(args) => guard::run(args),
         Verb::Pacemaker(args) => pacemaker::run(args),
-        Verb::Ocf(args) => ocf::run(&args),
+        Verb::Ocf(args) => agent::run(&args),
         Verb::Completions(args) => completions::run(args),
         Verb::Complete(args) => completions::complete(&args),
         Verb::Manual(args) => manual::run(&args),
@@ -229,7 +218,7 @@ pub fn main() -> ExitCode {
 fn line(args: impl Iterator<Item = OsString>) -> impl Iterator<Item = OsString> {
     let mut args = args.peekable();
     let name = args.peek().map(Path::new).and_then(Path::file_name);
-    let verb = (name == Some(units::generator::NAME.as_ref())).then(|| "generator".into());
+    let verb = (name == Some(generator::NAME.as_ref())).then(|| "generator".into());
     args.next().into_iter().chain(verb).chain(args)
 }
 
@@ -348,7 +337,7 @@ mod tests {
             }
         }
         let lines = pages.iter().flat_map(|page| page.lines());
-        let wide: Vec<&str> = lines.filter(|line| line.chars().count() > style::WIDTH).collect();
+        let wide: Vec<&str> = lines.filter(|line| line.chars().count() > crate::ui::style::WIDTH).collect();
         assert!(wide.is_empty(), "too wide:\n{}", wide.join("\n"));
     }
 

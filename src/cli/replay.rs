@@ -12,12 +12,12 @@ use woodward_engine::trace::{self, Replay};
 use woodward_engine::view::State;
 use woodward_engine::{Effect, Engine, Event, Gen, PathId, Time};
 
-use super::story::{self, Story};
-use super::style::Style;
 use crate::os::clock;
 use crate::record::fact::{Extras, FactContext, FactLine};
 use crate::record::format;
 use crate::report::{self, Code, Failure};
+use crate::ui::story::{self, Story};
+use crate::ui::style::Style;
 
 /// Step through the history of a tree, or an engine trace
 ///

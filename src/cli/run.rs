@@ -6,8 +6,8 @@
 //! The daemon is this same program, run with the hidden command `daemon`. It loads all trees before it binds
 //! a socket or starts anything. If a tree is invalid, it prints all errors, and both processes exit with 78.
 
-use std::ffi::{CString, OsStr, OsString};
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::ffi::{CString, OsString};
+use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -15,10 +15,11 @@ use std::time::Duration;
 use super::command;
 use crate::control::places::{Host, Places};
 use crate::control::{BindError, bind::look};
+use crate::daemon::existing::{is_no_copy, keeper_of};
 use crate::daemon::trees::{Trees, absolute, plans, refused, through_links};
+use crate::daemon::trees::{id_of, installed, is_id};
 #[cfg(feature = "full")]
 use crate::daemon::trees::{unread, variable};
-use crate::diagnostic::{encoding, source::is_toml};
 use crate::os;
 use crate::report::{Code, Failure, end, say};
 use crate::settings::{self, Flag, Settings};
@@ -47,7 +48,7 @@ pub struct Args {
     pub(super) detach: bool,
     /// With -d: stop waiting after this time and exit with 75
     #[cfg(feature = "full")]
-    #[arg(long, value_name = "TIME", requires = "detach", value_parser = crate::diagnostic::quantities::duration)]
+    #[arg(long, value_name = "TIME", requires = "detach", value_parser = crate::values::quantities::duration)]
     pub(super) timeout: Option<Duration>,
     #[cfg_attr(feature = "full", command(flatten))]
     pub(super) command: command::Args,
@@ -63,14 +64,14 @@ pub fn run(args: Args) -> ExitCode {
         return command::run(args.command);
     }
     #[cfg(feature = "full")]
-    let (detached, timeout) = (args.detach, super::wait::Timeout { timeout: args.timeout });
+    let (detached, timeout) = (args.detach, crate::ui::wait::Timeout { timeout: args.timeout });
     let (config, places) = match prepare(args) {
         Ok(prepared) => prepared,
         Err(failure) => return end(Err(failure)),
     };
     #[cfg(feature = "full")]
     if detached {
-        match super::detach::begin(&places, &timeout) {
+        match crate::operations::detach::begin(&places, &timeout) {
             Ok(None) => {}
             Ok(Some(code)) => return code,
             Err(failure) => return end(Err(failure)),
@@ -157,49 +158,6 @@ pub(super) fn state_of(trees: &mut Trees, state: Option<&Path>) -> Result<PathBu
     places.map(|places| places.run).map_err(failed)
 }
 
-/// Returns the ID in a tree file, if it is a literal without variables. Errors in the rest of the file are
-/// ignored, so that a tree started from an earlier version of it can still be found.
-pub(super) fn id_of(file: &Path) -> Option<String> {
-    let text = encoding::decode(&crate::input::read(file).ok()?).ok()?;
-    let (table, _) = toml::de::DeTable::parse_recoverable(&text);
-    let (_, id) = table.get_ref().iter().find(|(key, _)| key.get_ref() == "id")?;
-    id.get_ref().as_str().filter(|id| is_id(id)).map(str::to_owned)
-}
-
-fn is_id(text: &str) -> bool {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "_.:@-".contains(c);
-    !text.is_empty() && text.chars().all(plain) && !text.starts_with('.')
-}
-
-/// Returns the tree files in the directory `trees`, sorted by name. Fails if there are none.
-pub(super) fn installed(trees: &Path) -> Result<Vec<PathBuf>, Failure> {
-    let mut files = match crate::input::list(trees) {
-        Err(error) if error.kind() == std::io::ErrorKind::TimedOut => {
-            return Err(Failure::new(Code::Config, format!("cannot read {}: {error}", trees.display())));
-        }
-        files => files.unwrap_or_default(),
-    };
-    files.retain(|file| is_toml(file));
-    files.sort();
-    match files.is_empty() {
-        false => Ok(files),
-        true => {
-            let message = format!("cannot run: no tree file given, and none in {}", trees.display());
-            Err(Failure::usage(message).hint("name a tree file: woodward run FILE"))
-        }
-    }
-}
-
-/// Fails if `state` is a copy of another woodward's run state, such as a restored backup. That woodward's
-/// services would be mistaken for leftover processes.
-pub(super) fn is_no_copy(state: &Path, what: &str) -> Result<(), Failure> {
-    let Some(pid) = os::original_of(state) else { return Ok(()) };
-    let at = state.display();
-    let message = format!("cannot {what}: {at} is a copy of the run state of another woodward, pid {pid}");
-    Err(Failure::new(Code::TryAgain, message)
-        .hint(format!("remove the copy with rm -r {at} (it does not contain the history)")))
-}
-
 /// Fails if another daemon is listening on `socket`. The daemon binds the socket later, but a second
 /// `woodward run` should fail before it becomes a keeper.
 fn alone_on(socket: &Path) -> Result<(), Failure> {
@@ -214,26 +172,6 @@ fn alone_on(socket: &Path) -> Result<(), Failure> {
         }
         Err(error) => Err(Failure::new(Code::NotPermitted, error.to_string())),
     }
-}
-
-/// Returns the PID of the `woodward run` process: the parent of `daemon` if it runs the same program, and
-/// otherwise `daemon` itself.
-pub(super) fn keeper_of(daemon: i32) -> i32 {
-    let program =
-        |pid: i32| std::fs::read_link(format!("/proc/{pid}/exe")).ok().map(|exe| installed_at(&exe));
-    let stat = std::fs::read_to_string(format!("/proc/{daemon}/stat")).unwrap_or_default();
-    let parent = stat.rsplit(')').next().and_then(|rest| rest.split_ascii_whitespace().nth(1)?.parse().ok());
-    match parent {
-        Some(parent) if program(parent).is_some_and(|exe| Some(exe) == program(daemon)) => parent,
-        _ => daemon,
-    }
-}
-
-/// Removes the ` (deleted)` suffix from the target of `/proc/PID/exe`. After a package upgrade, the keeper
-/// runs the deleted file while a restarted daemon runs the new one.
-fn installed_at(exe: &Path) -> PathBuf {
-    let path = exe.as_os_str().as_bytes();
-    OsStr::from_bytes(path.strip_suffix(b" (deleted)").unwrap_or(path)).into()
 }
 
 /// Like [`is_orphan`], but first waits briefly for the keeper to exit. On a busy machine, a killed keeper
@@ -282,25 +220,4 @@ fn daemon(args: &Args, places: &Places, notified: bool) -> Result<Vec<CString>, 
     line.extend(args.trees.files.iter().map(|file| through_links(file).into_os_string()));
     let word = |word: OsString| CString::new(word.into_vec()).map_err(|e| failed(e.to_string()));
     line.into_iter().map(word).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_program_is_the_same_after_an_upgrade_of_its_package() {
-        for exe in ["/usr/bin/woodward", "/usr/bin/woodward (deleted)"] {
-            assert_eq!(installed_at(Path::new(exe)), Path::new("/usr/bin/woodward"));
-        }
-    }
-
-    #[test]
-    fn what_an_editor_has_left_beside_a_tree_is_none() {
-        let trees = tempfile::tempdir().expect("a directory");
-        std::fs::write(trees.path().join("site.toml"), "").expect("written");
-        std::os::unix::fs::symlink("user@host.4711", trees.path().join(".#site.toml")).expect("a link");
-        let found = installed(trees.path()).ok();
-        assert_eq!(found, Some(vec![trees.path().join("site.toml")]));
-    }
 }

@@ -6,8 +6,8 @@ use std::iter::successors;
 use glob::{MatchOptions, Pattern};
 
 use super::cluster::not_here;
-use super::target::warn_if_silent;
 use crate::control::client::{Client, Endpoint};
+use crate::control::target::warn_if_silent;
 use crate::record::format::parent;
 use crate::report::Failure;
 use crate::runtime::view::Row;

@@ -4,11 +4,11 @@ use std::process::ExitCode;
 
 use super::apply::{Output, follow};
 use super::cluster::not_here;
-use super::target::Target;
-use super::wait::{Timeout, Wait};
 use crate::control::client::encode;
+use crate::control::target::Target;
 use crate::daemon::trees::variable;
 use crate::report::{self, Code, Failure};
+use crate::ui::wait::{Timeout, Wait};
 
 /// Change the resource limits of a running service
 ///

@@ -5,9 +5,9 @@ use std::process::ExitCode;
 
 use serde::Serialize;
 
-use super::target::{Target, hear_each, misread, warn_if_silent};
 use crate::control::client::{Client, Endpoint};
 use crate::control::message::Problem;
+use crate::control::target::{Target, hear_each, misread, warn_if_silent};
 use crate::daemon::alerts;
 use crate::daemon::trees::{unread, variable};
 use crate::report::{self, Code, Failure};

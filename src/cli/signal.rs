@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use super::act::{ChildRequest, RequestArgs, act};
 use super::selection::Selection;
-use crate::diagnostic::quantities;
 use crate::report::Failure;
+use crate::values::quantities;
 
 /// Send a signal to the main process of a service
 #[derive(clap::Args)]

@@ -166,7 +166,7 @@ impl Line {
 }
 
 fn time(text: &str) -> Result<Duration, String> {
-    Ok(crate::diagnostic::quantities::duration(text)?)
+    Ok(crate::values::quantities::duration(text)?)
 }
 
 fn read_run(words: VecDeque<OsString>) -> Result<run::Args, Failure> {

@@ -7,20 +7,20 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use super::cluster;
-use super::detail;
-use super::last::{self, Last, MAX_TREE_AGE};
 use super::logs::paths::{Scope, Selected};
-use super::page::{Page, clause, columns, page};
 use super::selection::is_pattern;
-use super::style::{Style, watch, wrap};
-use super::target::{self, Target};
 use crate::control::client::{Client, Endpoint, encode};
 use crate::control::message::Shown;
-use crate::diagnostic::durations::lasted;
+use crate::control::offline::{self, Last, MAX_TREE_AGE};
+use crate::control::target::{self, Target};
 use crate::os::clock;
 use crate::record::condition::{Condition, Report, Verdict};
 use crate::record::format::parent;
 use crate::report::{self, Code, Failure};
+use crate::ui::detail;
+use crate::ui::page::{Page, clause, columns, page};
+use crate::ui::style::{Style, watch, wrap};
+use crate::values::durations::lasted;
 
 /// Show the condition of all services, or the named ones in detail
 #[derive(clap::Args)]
@@ -109,7 +109,7 @@ fn several(args: &Args) -> Result<Shows, Failure> {
             }
             Selected::Stored { known, paths, failure: absent } => {
                 for path in paths.into_iter().filter(|path| seen.insert(path.clone())) {
-                    let (last, path) = last::locate(&known, &path)?;
+                    let (last, path) = offline::locate(&known, &path)?;
                     let report = last.report().subtree(&path);
                     let text = draw_last(args, last, &report, true);
                     parts.push((path, report, text));
@@ -161,7 +161,7 @@ fn show_path(args: &Args, path: Option<&str>) -> Result<Shows, Failure> {
             if failure.code == Code::Usage
                 && path.is_some_and(|path| cluster::place_of_unknown(&client, path).is_none()) =>
         {
-            not_running(args, path, &running(&client), last::absent(), failure)
+            not_running(args, path, &running(&client), offline::absent(), failure)
         }
         Err(failure) => Err(failure),
     }
@@ -209,7 +209,7 @@ fn running(client: &Client) -> Vec<String> {
 /// an orderly way are left out, so that the trees it may be running stand out.
 fn absent(args: &Args, running: &[String], silent: bool) -> Vec<Last> {
     let mut trees =
-        last::not_running(&target::host(), args.state.as_deref(), args.target.is_settled(), running);
+        offline::not_running(&target::host(), args.state.as_deref(), args.target.is_settled(), running);
     trees.retain(|last| !silent || last.report().condition() != Condition::Stopped);
     trees
 }
@@ -309,14 +309,14 @@ fn not_running(
     absent: Failure,
     unknown: Failure,
 ) -> Result<Shows, Failure> {
-    let mut known = last::known(args.state.as_deref(), args.target.is_settled());
+    let mut known = offline::known(args.state.as_deref(), args.target.is_settled());
     known.retain(|last| last.rows.first().is_some_and(|root| !running.contains(&root.path)));
     if known.is_empty() {
         return Err(unknown);
     }
     let text = match path {
         Some(asked) => {
-            let Ok((last, path)) = last::locate(&known, asked) else { return Err(unknown) };
+            let Ok((last, path)) = offline::locate(&known, asked) else { return Err(unknown) };
             let report = last.report().subtree(&path);
             if args.json { json(&report)? } else { draw_last(args, last, &report, false) }
         }

@@ -1,15 +1,16 @@
 //! `woodward sweep`: terminates the processes that a killed woodward left behind.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use super::run;
-use super::target::host;
+use crate::control::target::host;
 use crate::daemon::trees::Trees;
-use crate::diagnostic::quantities;
+use crate::operations::sweep::ended;
 use crate::os;
 use crate::report::{Code, Failure, end, print};
+use crate::values::quantities;
 
 /// Stop the processes left behind by a woodward that was killed
 ///
@@ -70,16 +71,4 @@ fn left_of_name(args: &Args) -> Option<PathBuf> {
         return None;
     }
     host().kept(args.state.as_deref()).remove(name.to_str()?)?.run
-}
-
-/// Terminates the processes that a killed woodward left in this run state directory, and returns their
-/// number.
-pub(super) fn ended(state: &Path, within: Duration) -> Result<usize, Failure> {
-    let cannot = |why: String| Failure::new(Code::Failed, format!("cannot sweep {}: {why}", state.display()));
-    run::is_no_copy(state, "sweep")?;
-    let swept = woodward_keeper::sweep(state, within, || os::sweep(state));
-    swept.map_err(|e| cannot(e.to_string()))?.map_err(|pid| {
-        Failure::new(Code::TryAgain, cannot(format!("woodward is still running, pid {pid}")).message)
-            .hint("run woodward shutdown, or send SIGTERM to that process")
-    })
 }

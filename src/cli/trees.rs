@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use super::run::installed;
+use crate::daemon::trees::installed;
 use crate::daemon::trees::unread;
 use crate::report::{self, Code, Failure};
 use crate::settings;

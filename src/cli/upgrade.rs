@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use hyper::Method;
 
-use super::target::Target;
-use super::wait::{Timeout, Wait};
 use crate::control::client::{Client, Endpoint, encode};
 use crate::control::message::Daemon;
+use crate::control::target::Target;
 use crate::os::clock;
 use crate::report::{Code, Failure, end, print, say};
+use crate::ui::wait::{Timeout, Wait};
 
 /// The time between two checks of whether the new daemon responds.
 const RETRY_DELAY: Duration = Duration::from_millis(10);

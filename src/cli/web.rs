@@ -9,13 +9,13 @@ use axum::http::HeaderName;
 use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
 use sd_notify::NotifyState;
 
-use super::last::{self, Last};
-use super::target::Target;
+use crate::control::offline::{self, Last};
 use crate::control::places::Host;
+use crate::control::target::Target;
 use crate::daemon::trees::{unread, variable};
+use crate::net::renewed::Renewed;
 use crate::report::{self, Code, Failure, say, say_as_it_is};
 use crate::settings::{self, Flag, Settings};
-use crate::store::renewed::Renewed;
 use crate::web::absent::History;
 use crate::web::access::{Access, Entry, Proxy, new_key};
 use crate::web::accounts::{self, Accounts, Role};
@@ -135,7 +135,7 @@ fn serve(
     let history = (socket.is_none() || state.is_some()).then(|| -> History {
         let host = host.clone();
         Arc::new(move |running| {
-            last::not_running(&host, state.as_deref(), false, running).iter().map(Last::report).collect()
+            offline::not_running(&host, state.as_deref(), false, running).iter().map(Last::report).collect()
         })
     });
     runtime.block_on(async {

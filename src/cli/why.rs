@@ -5,11 +5,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use super::cluster;
-use super::last;
-use super::svg;
-use super::target::{Target, hear_each, warn_if_silent};
 use crate::control::client::{Client, Endpoint, encode};
-use crate::diagnostic::durations::lasted;
+use crate::control::offline;
+use crate::control::target::{Target, hear_each, warn_if_silent};
 use crate::os::clock;
 use crate::record::condition::{Condition, Conditions};
 use crate::record::fact::FactLine;
@@ -19,6 +17,8 @@ use crate::record::steady::steady;
 use crate::record::why::{Known, Why, explain};
 use crate::report::{self, Code, Failure};
 use crate::runtime::view::{Kind, Row, State};
+use crate::ui::svg;
+use crate::values::durations::lasted;
 
 /// Explain why a service is in its state and what happens next
 #[derive(clap::Args)]
@@ -217,10 +217,10 @@ fn of_another(
     unknown: Failure,
     output: Output<'_>,
 ) -> Result<Code, Failure> {
-    let known = last::known(args.state.as_deref(), args.target.is_settled());
-    match last::locate(&known, asked) {
+    let known = offline::known(args.state.as_deref(), args.target.is_settled());
+    match offline::locate(&known, asked) {
         Ok((_, path)) if unknown.code == Code::Usage => {
-            last_known(args, Some(asked), zone, last::gone(client, &path), output)
+            last_known(args, Some(asked), zone, offline::gone(client, &path), output)
         }
         _ => Err(unknown),
     }
@@ -235,11 +235,11 @@ fn last_known(
     failure: Failure,
     output: Output<'_>,
 ) -> Result<Code, Failure> {
-    let known = last::known(args.state.as_deref(), args.target.is_settled());
+    let known = offline::known(args.state.as_deref(), args.target.is_settled());
     let Some(seen) = known.iter().map(|last| last.seen).max() else { return Err(failure) };
     let now = clock::wall();
     let (last, path) = match asked {
-        Some(asked) => last::locate(&known, asked)?,
+        Some(asked) => offline::locate(&known, asked)?,
         // Choose among the trees that ran most recently.
         None => {
             let latest = known.iter().filter(|last| last.seen == seen);
@@ -263,7 +263,7 @@ mod tests {
 
     #[test]
     fn without_a_path_it_is_about_what_needs_somebody_first() {
-        let row = |path: &str, state| Row { state, restarts: 1, ..last::blank(path) };
+        let row = |path: &str, state| Row { state, restarts: 1, ..offline::blank(path) };
         let fact = |at, path: &str, kind: &str| FactLine::note(at, 1, path, 1, kind, String::new());
         let facts = [fact(1, "t/a", "ended"), fact(2, "t/b", "ended"), fact(3, "t", "ready")];
         let about = |rows: &[Row], facts: &[FactLine]| subject(rows, facts).map(|subject| subject.path);

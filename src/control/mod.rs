@@ -52,6 +52,8 @@ mod container;
 mod follow;
 pub mod message;
 #[cfg(feature = "full")]
+pub(crate) mod offline;
+#[cfg(feature = "full")]
 mod params;
 pub mod places;
 #[cfg(feature = "full")]
@@ -67,6 +69,8 @@ mod shutdown;
 mod siblings;
 #[cfg(not(feature = "full"))]
 pub mod small;
+#[cfg(feature = "full")]
+pub(crate) mod target;
 mod upgrade;
 #[cfg(feature = "full")]
 mod uptime;

@@ -10,6 +10,7 @@ use woodward_engine::cluster::{Name, Request, Timing};
 
 use crate::cluster::mail::{self, Mail};
 use crate::cluster::{self, Prepared};
+use crate::net::tls::Files;
 use crate::os::Os;
 use crate::plan::Plan;
 use crate::record::Record;
@@ -19,7 +20,6 @@ use crate::runtime::groups::Groups;
 use crate::settings::{self, Settings};
 use crate::store::Store;
 use crate::store::etcd::{self, Etcd};
-use crate::store::tls::Files;
 
 /// A cluster node that is ready to join.
 pub(super) struct Member {

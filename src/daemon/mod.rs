@@ -11,6 +11,7 @@
 #[cfg(feature = "full")]
 pub(crate) mod alerts;
 pub(crate) mod capacity;
+pub(crate) mod existing;
 #[cfg_attr(not(feature = "full"), path = "without_cluster.rs")]
 mod member;
 mod signals;

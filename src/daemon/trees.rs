@@ -1,16 +1,17 @@
-//! Selects and loads the trees to run. All of them are fully validated before any socket is bound or service
-//! started.
+//! Which trees a woodward runs, and their plans: read and checked whole before anything is bound or started.
 
 use std::path::{Component, Path, PathBuf};
 
+use crate::diagnostic::source::is_toml;
 use crate::diagnostic::{Diagnostic, Severity};
 use crate::plan::failover::{self, Site};
 use crate::plan::{Plan, sockets, together};
 use crate::report::{Code, Failure, say};
 use crate::settings::{Refused, Settings};
 use crate::tree::{self, Options};
+use crate::values::encoding;
 
-/// The command-line arguments that select the trees.
+/// Which trees.
 #[cfg_attr(feature = "full", derive(clap::Args))]
 pub(crate) struct Trees {
     /// Tree files [default: all files in the `trees` directory]
@@ -27,27 +28,24 @@ pub(crate) struct Trees {
     pub(crate) init: bool,
 }
 
-/// Parses a `NAME=VALUE` argument.
 pub(crate) fn variable(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     Ok((name.to_owned(), value.to_owned()))
 }
 
-/// Loads the tree files and returns their plans and warnings. If there are errors, it prints all diagnostics
-/// and fails.
+/// Reads these files: the plans and the warnings. If there are errors, all is said; `Err` carries the exit code.
 pub(crate) fn plans(trees: &Trees) -> Result<(Vec<Plan>, Vec<Diagnostic>), Failure> {
     let files = trees.files.iter().map(|file| (file.as_path(), trees.vars.as_slice()));
     read(files, &options(trees))
 }
 
-/// Returns the options for reading the tree files, without the variables.
+/// How they are read, but for the variables.
 pub(crate) fn options(trees: &Trees) -> Options {
     let options = Options::of_this_process();
     Options { init: options.init || trees.init, at: trees.at.clone(), ..options }
 }
 
-/// Like [`plans`], but each file has its own variables. It also checks that the trees do not conflict with
-/// each other.
+/// As above, each file with variables of its own.
 pub(crate) fn read<'t>(
     files: impl Iterator<Item = (&'t Path, &'t [(String, String)])>,
     options: &Options,
@@ -90,8 +88,7 @@ pub(crate) fn read<'t>(
     Ok((plans, all))
 }
 
-/// Fails if this host does not meet the requirements of a `strict` failover group. The error names the faults
-/// that could cause split brain.
+/// Refuses a `strict` group on a host that does not offer what it asks for, and says which failure would split it.
 pub(crate) fn strict(plans: &[Plan], settings: &Settings) -> Result<(), Failure> {
     let splits: Vec<String> = plans.iter().flat_map(|plan| splits(plan, settings)).collect();
     match splits.is_empty() {
@@ -104,7 +101,7 @@ pub(crate) fn strict(plans: &[Plan], settings: &Settings) -> Result<(), Failure>
     }
 }
 
-/// Returns a message for each fault that could cause split brain in a `strict` failover group on this host.
+/// What keeps a `strict` group from this host.
 pub(crate) fn splits(plan: &Plan, settings: &Settings) -> Vec<String> {
     let Some(failover) = &plan.failover else { return Vec::new() };
     let watchdog = !settings.watchdog_device.as_os_str().is_empty();
@@ -113,12 +110,12 @@ pub(crate) fn splits(plan: &Plan, settings: &Settings) -> Vec<String> {
     splits.map(|split| format!("{} is strict, and {split}", plan.tree.id)).collect()
 }
 
-/// Converts invalid settings into the failure of a command that starts services.
+/// Settings that cannot be used, for who would start something by them.
 pub(crate) fn refused(refused: Refused) -> Failure {
     wrong(&refused, |errors| format!("cannot run: {errors} in the settings; nothing was started"))
 }
 
-/// Converts invalid settings into the failure of a command that only reads them.
+/// The same for who only wants to know what they say.
 #[cfg(feature = "full")]
 pub(crate) fn unread(refused: Refused) -> Failure {
     wrong(&refused, |errors| format!("cannot read the settings: {errors}"))
@@ -168,4 +165,51 @@ pub(crate) fn pinned_directory(plans: &[Plan]) -> Option<String> {
         target.display(),
         link.display()
     ))
+}
+
+/// Returns the ID in a tree file, if it is a literal without variables. Errors in the rest of the file are
+/// ignored, so that a tree started from an earlier version of it can still be found.
+pub(crate) fn id_of(file: &Path) -> Option<String> {
+    let text = encoding::decode(&crate::input::read(file).ok()?).ok()?;
+    let (table, _) = toml::de::DeTable::parse_recoverable(&text);
+    let (_, id) = table.get_ref().iter().find(|(key, _)| key.get_ref() == "id")?;
+    id.get_ref().as_str().filter(|id| is_id(id)).map(str::to_owned)
+}
+
+pub(crate) fn is_id(text: &str) -> bool {
+    let plain = |c: char| c.is_ascii_alphanumeric() || "_.:@-".contains(c);
+    !text.is_empty() && text.chars().all(plain) && !text.starts_with('.')
+}
+
+/// Returns the tree files in the directory `trees`, sorted by name. Fails if there are none.
+pub(crate) fn installed(trees: &Path) -> Result<Vec<PathBuf>, Failure> {
+    let mut files = match crate::input::list(trees) {
+        Err(error) if error.kind() == std::io::ErrorKind::TimedOut => {
+            return Err(Failure::new(Code::Config, format!("cannot read {}: {error}", trees.display())));
+        }
+        files => files.unwrap_or_default(),
+    };
+    files.retain(|file| is_toml(file));
+    files.sort();
+    match files.is_empty() {
+        false => Ok(files),
+        true => {
+            let message = format!("cannot run: no tree file given, and none in {}", trees.display());
+            Err(Failure::usage(message).hint("name a tree file: woodward run FILE"))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_an_editor_has_left_beside_a_tree_is_none() {
+        let trees = tempfile::tempdir().expect("a directory");
+        std::fs::write(trees.path().join("site.toml"), "").expect("written");
+        std::os::unix::fs::symlink("user@host.4711", trees.path().join(".#site.toml")).expect("a link");
+        let found = installed(trees.path()).ok();
+        assert_eq!(found, Some(vec![trees.path().join("site.toml")]));
+    }
 }

@@ -1,22 +1,16 @@
 //! Errors and warnings about input files. A [`Diagnostic`] has a position, a message, an underlined excerpt
 //! and a hint. A [`Report`] collects the diagnostics of one reading.
 
-pub mod durations;
-pub mod encoding;
-pub mod moments;
-mod nearest;
-pub mod quantities;
-mod signals;
 pub(crate) mod source;
 
 use std::collections::HashSet;
 use std::fmt;
 
-pub(crate) use nearest::nearest;
 pub use source::Place;
 use source::{Sources, Span};
 
 use crate::input::limits::{self, Exceeded};
+use crate::values::encoding;
 
 /// The longest line that is quoted in a diagnostic. Every error on a line holds its own copy of that line.
 const MAX_EXCERPT: usize = 64 << 10;

@@ -26,9 +26,9 @@ use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 
 use super::{in_place, written};
-use crate::diagnostic::quantities;
 use crate::os::dead_man_timer::{BoundCommand, DeadManTimer};
 use crate::report::{Code, Failure, say};
+use crate::values::quantities;
 
 const MARK: &str = "woodward lock 1";
 /// The delay before an incomplete file is read once more.

@@ -25,7 +25,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use crate::units::read::import::text::Node;
+use crate::tree::write::Node;
 
 /// The result of a successful import.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -145,7 +145,7 @@ struct Ids(std::collections::BTreeSet<String>);
 impl Ids {
     /// Returns an unused ID for `name`, appending `_` as often as needed.
     fn take(&mut self, name: &str) -> String {
-        let mut id = crate::units::read::import::text::id(name);
+        let mut id = crate::tree::write::id(name);
         while !self.0.insert(id.clone()) {
             id.push('_');
         }

@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use super::size::Totals;
 use super::{Asked, Imported, Remark, dotenv};
 use crate::input::limits::CHILDREN;
-use crate::units::read::import::text::{Node, id, list, string, table};
+use crate::tree::write::{Node, id, list, string, table};
 
 /// The options that correspond to foreman's flags.
 #[derive(Clone, Debug, Default)]

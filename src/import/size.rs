@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use crate::input::limits::{CHILDREN, EXPANDED_SIZE, Exceeded, TOTAL_FILE_SIZE};
-use crate::units::read::import::text::Node;
+use crate::tree::write::Node;
 
 /// The amounts that an import has read and produced so far.
 #[derive(Default)]

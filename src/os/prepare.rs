@@ -11,8 +11,8 @@ use std::sync::Arc;
 use super::client::{Client, Local};
 use super::slots::Table;
 use super::{Launch, Program, Role, SpawnError, program};
-use crate::diagnostic::encoding;
 use crate::input::hang::{self, Task};
+use crate::values::encoding;
 
 /// A start that waits for a file system.
 pub(super) struct Waiting {

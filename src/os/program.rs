@@ -12,11 +12,11 @@ use woodward_keeper::image::{self, Ids, Image, Step};
 use woodward_keeper::wire::KILLED_ON_ENTRY;
 
 use super::{Program, SpawnError};
-use crate::diagnostic::encoding;
 use crate::input;
 use crate::plan::accounts::{self, User};
 use crate::plan::programs::{self, DEFAULT_PATH, Executor, Missing, Stat};
 use crate::plan::{Bound, Identity, Resource, Stdin};
+use crate::values::encoding;
 
 /// Returns the directories in which the program is searched.
 pub(super) fn search_path(program: &Program) -> &str {

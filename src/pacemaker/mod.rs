@@ -9,6 +9,7 @@
 //! A tree is one Pacemaker resource. woodward controls the order inside the tree. Pacemaker decides where the
 //! tree runs and which nodes are fenced.
 
+pub mod agent;
 pub mod commands;
 pub mod config;
 pub mod status;

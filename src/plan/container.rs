@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use super::sandbox::CAPABILITIES;
 use super::{Check, Identity, Probe, Reload, Resources, Sandbox, Stdin, WorkerPlan};
-use crate::diagnostic::encoding;
+use crate::values::encoding;
 
 /// The path that runs woodward's own executable, which is that of the keeper. It is the program of every
 /// wrapper process.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::sockets::Address;
 use super::{Check, Output, Probe, Reload, WorkerPlan};
-use crate::diagnostic::{encoding, nearest};
+use crate::values::{encoding, nearest};
 
 const OPEN: &str = "${arg.";
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use crate::diagnostic::durations;
-use crate::diagnostic::quantities;
+use crate::values::durations;
+use crate::values::quantities;
 
 /// The definition of one setting.
 #[derive(Debug)]
@@ -290,7 +290,7 @@ impl Key {
             Takes::Name => Ok(()),
             Takes::Word(words) if words.contains(&text) => Ok(()),
             Takes::Word(words) => {
-                let near = crate::diagnostic::nearest(text, words.iter().copied());
+                let near = crate::values::nearest(text, words.iter().copied());
                 let near = near.map(|word| format!(", did you mean \"{word}\"?")).unwrap_or_default();
                 allowed(format!("unknown value \"{text}\"{near}"))
             }

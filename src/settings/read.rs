@@ -5,9 +5,10 @@ use std::path::PathBuf;
 
 use super::layers::Layer;
 use super::{Refused, Setting, keys};
-use crate::diagnostic::nearest;
+use crate::diagnostic::source::is_toml;
 #[cfg(feature = "config")]
-use crate::diagnostic::{encoding, source::is_toml};
+use crate::values::encoding;
+use crate::values::nearest;
 
 /// The key and value of a `--set KEY=VALUE` flag.
 pub type Flag = (String, String);

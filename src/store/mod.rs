@@ -13,10 +13,7 @@ pub mod codec;
 #[doc(hidden)]
 pub use codec as words;
 pub mod etcd;
-pub mod http;
 pub mod memory;
-pub(crate) mod renewed;
-pub mod tls;
 
 use std::future::Future;
 use std::pin::Pin;
@@ -24,6 +21,8 @@ use std::pin::Pin;
 use tokio::sync::mpsc::UnboundedReceiver;
 use woodward_engine::cluster::{Answer, Key, Transaction, Value};
 
+#[doc(hidden)]
+pub use crate::net::{http, tls};
 pub use memory::Memory;
 
 /// The boxed future that the methods of a [`Store`] return.

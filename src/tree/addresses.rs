@@ -1,7 +1,7 @@
 //! Validates and normalizes the addresses of `ready` and `health` probes. An address that could never respond
 //! is reported before a service waits for it.
 
-use crate::diagnostic::quantities::Misread;
+use crate::values::quantities::Misread;
 
 /// The allowed form of `tcp`, for error messages.
 pub const TCP: &str = "\"host:port\", such as \"127.0.0.1:8080\", \"localhost:8080\", \"[::1]:8080\"";

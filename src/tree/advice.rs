@@ -16,7 +16,6 @@ use super::variables::Mode;
 use super::worker::find_program;
 use super::{resources, sandbox};
 use crate::diagnostic::Report;
-use crate::diagnostic::durations;
 use crate::diagnostic::source::Span;
 use crate::input::hang;
 use crate::plan::accounts;
@@ -25,6 +24,7 @@ use crate::plan::command_line;
 use crate::plan::patience;
 use crate::plan::programs::Executor;
 use crate::plan::{KillMode, WorkerPlan};
+use crate::values::durations;
 
 /// Warns about a supervisor and its children.
 pub fn supervisor(

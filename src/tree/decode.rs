@@ -18,9 +18,9 @@ use super::tables;
 use super::value::{Data, Table, Value};
 use super::variables::{Context, Mode, Variables, quoted};
 use crate::diagnostic::Diagnostic;
-use crate::diagnostic::quantities::{self, Misread};
 use crate::diagnostic::source::Span;
 use crate::plan::command_line;
+use crate::values::quantities::{self, Misread};
 
 /// The section of a file that is being decoded.
 #[derive(Clone, Copy, Debug)]

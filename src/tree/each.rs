@@ -6,9 +6,9 @@ use super::expand::{Level, relative};
 use super::layers;
 use super::value::{Data, Table, Value};
 use super::variables::{Context, Datum, Item, Mode, Variables};
-use crate::diagnostic::encoding;
 use crate::diagnostic::source::Span;
 use crate::input::limits::CHILDREN;
+use crate::values::encoding;
 
 /// The values of one item: `${x}`, and the fields `${x.field}`.
 type Row = (Option<Datum>, BTreeMap<String, Datum>);

@@ -20,9 +20,9 @@ use super::layers;
 use super::settings::Typed;
 use super::value::{Table, Value};
 use super::variables::{Context, Variables};
-use crate::diagnostic::encoding;
 use crate::diagnostic::source::Span;
 use crate::plan::EnvironmentFile;
+use crate::values::encoding;
 
 /// The source of an environment variable.
 #[derive(Clone, Copy, Debug, PartialEq)]

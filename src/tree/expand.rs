@@ -1,7 +1,7 @@
 //! Expands merged tables into planned children. It handles `include`, `each`, `only`, `enabled`, inheritance
 //! and the order of siblings.
 
-use crate::diagnostic::{encoding, nearest};
+use crate::values::{encoding, nearest};
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
 

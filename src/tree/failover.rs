@@ -12,9 +12,9 @@ use super::keys;
 use super::settings::{Settings, Typed};
 use super::value::{Entry, Table, Value};
 use super::variables::Variables;
-use crate::diagnostic::encoding;
 use crate::diagnostic::source::Span;
 pub use crate::plan::failover::*;
+use crate::values::encoding;
 
 /// The keys that apply only to woodward's own cluster, not to Pacemaker.
 const WITHOUT_PACEMAKER: &[&str] = &["timing", "gate", "isolate", "policy"];

@@ -10,9 +10,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use serde::{Deserialize, Serialize};
 
-use crate::diagnostic::encoding::{from_path, to_path};
 use crate::diagnostic::source::is_toml;
 use crate::input::{self, hang};
+use crate::values::encoding::{from_path, to_path};
 
 /// A source of tree files that records what is read from it. Clones share the record.
 #[derive(Clone, Debug, Default)]

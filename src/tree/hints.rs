@@ -1,6 +1,6 @@
 //! Suggests woodward's keys and values for misspellings and for the terms of other tools.
 
-use crate::diagnostic::nearest;
+use crate::values::nearest;
 
 /// The keys of other tools, each with woodward's equivalent.
 const KEYS: &[(&str, &str)] = &[

@@ -14,8 +14,8 @@ use super::keys;
 use super::value::{self, Data, Table, Value};
 use super::variables::Variables;
 use crate::diagnostic::Severity;
-use crate::diagnostic::encoding;
 use crate::diagnostic::source::{self, Source, Span};
+use crate::values::encoding;
 
 /// Reads and parses one file. If it cannot be read, the error is reported at `named`, the position that
 /// refers to the file.

@@ -45,17 +45,20 @@ pub mod units;
 mod value;
 mod variables;
 mod worker;
+#[cfg(feature = "full")]
+pub(crate) mod write;
 mod written_keys;
 
-use crate::diagnostic::nearest;
+use crate::values::nearest;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use woodward_engine::spec;
 
 use crate::diagnostic::source::Moved;
-pub use crate::diagnostic::{Diagnostic, Place, Severity, encoding, moments, quantities};
+pub use crate::diagnostic::{Diagnostic, Place, Severity};
 pub use crate::plan::{accounts, background, cut, diff, failing, outline, patience, programs, together, *};
+pub use crate::values::{encoding, moments, quantities};
 pub use expand::relative;
 pub use files::Files;
 #[cfg(feature = "full")]

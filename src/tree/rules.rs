@@ -1,6 +1,6 @@
 //! Checks the rules that relate several keys of a child, or several siblings.
 
-use crate::diagnostic::nearest;
+use crate::values::nearest;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::rc::Rc;
 

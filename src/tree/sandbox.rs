@@ -7,9 +7,10 @@ use nix::unistd::{getegid, geteuid};
 use woodward_keeper::rights::{Mounting, capable, mounting};
 
 use super::settings::{Settings, Typed};
-use crate::diagnostic::{Report, nearest};
+use crate::diagnostic::Report;
 pub use crate::plan::sandbox::*;
 use crate::plan::{Identity, WorkerPlan, accounts};
+use crate::values::nearest;
 
 #[allow(deprecated, reason = "programs use it from here")]
 pub use super::released::user_namespaces;

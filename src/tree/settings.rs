@@ -6,9 +6,9 @@ use std::time::Duration;
 use woodward_engine::spec::Status;
 
 use super::variables::quoted;
-use crate::diagnostic::durations;
-use crate::diagnostic::quantities;
 use crate::diagnostic::source::Span;
+use crate::values::durations;
+use crate::values::quantities;
 
 /// A decoded value.
 #[derive(Clone, Debug, PartialEq)]

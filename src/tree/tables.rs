@@ -4,7 +4,7 @@
 use super::addresses;
 use super::value::{Data, Value};
 use super::variables::quoted;
-use crate::diagnostic::quantities::{duration, signal, signal_name};
+use crate::values::quantities::{duration, signal, signal_name};
 
 /// Returns the inline table, in TOML syntax, that `value` probably stands for under `key`.
 pub fn meant(key: &str, value: &Value) -> Option<String> {

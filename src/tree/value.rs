@@ -7,9 +7,9 @@
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use crate::diagnostic::encoding;
 use crate::diagnostic::source::{FileId, Span};
 use crate::diagnostic::{self, Report};
+use crate::values::encoding;
 
 /// A TOML value and its position.
 #[derive(Clone, Debug)]

@@ -6,7 +6,7 @@
 //! * Variables are computed on first use, so their order does not matter. A variable that is needed while it
 //!   is being computed is a cycle.
 
-use crate::diagnostic::{encoding, nearest};
+use crate::values::{encoding, nearest};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

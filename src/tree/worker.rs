@@ -23,7 +23,6 @@ use super::supervisor;
 use super::value::Table;
 use super::variables::{Context, Mode, Variables};
 use super::written_keys;
-use crate::diagnostic::encoding;
 use crate::diagnostic::source::Span;
 use crate::input::hang;
 use crate::plan::programs::{self, DEFAULT_PATH, Executor};
@@ -31,6 +30,7 @@ use crate::plan::{
     Bound, Identity, KillMode, LogFile, Output, Passes, Probe, RateLimit, Resource, Stamp, Stdin, Stop,
     WorkerPlan,
 };
+use crate::values::encoding;
 
 /// Plans a service. Returns its specification, and the names in its `after` with their positions.
 pub fn worker(

@@ -27,7 +27,7 @@ use super::accounts::{Accounts, Role};
 use super::attempts::Attempts;
 use super::sessions::{Session, Sessions, same, secret};
 use crate::control::message::Problem;
-use crate::store::renewed::Renewed;
+use crate::net::renewed::Renewed;
 
 /// The header in which the page sends its session's CSRF token with every change.
 const TOKEN: &str = "x-woodward-token";

@@ -129,9 +129,9 @@ mod tls {
     use tokio_rustls::rustls::crypto::ring;
 
     use super::{Certificate, Stream, TcpStream, io};
+    use crate::net::renewed::Renewed;
+    use crate::net::tls::real::{certificates, private_key};
     use crate::report::say;
-    use crate::store::renewed::Renewed;
-    use crate::store::tls::real::{certificates, private_key};
 
     /// Accepts TLS 1.2 and 1.3 connections with the configured certificate.
     #[derive(Clone)]

@@ -185,7 +185,7 @@ fn groups_are_moved_and_drained_by_word_and_the_records_prove_it() {
     assert_eq!((text.contains("did you mean acs?"), code), (true, Some(64)), "{text}");
     let (text, _) = site.output("n2", &["why", "acs"]);
     assert!(text.starts_with("acs is on n2: moved by ") && text.contains("\"new disk\""), "{text}");
-    assert!(text.contains("not on n1: it could run there"), "{text}");
+    assert!(text.contains("not on n1: eligible"), "{text}");
 
     let (text, code) = site.output("n1", &["drain", "n2"]);
     assert_eq!(code, Some(0), "{text}");
@@ -371,7 +371,7 @@ fn a_group_that_no_node_can_run_waits_for_a_person() {
     site.crash("acs", "n1");
     site.wait("the other node", |_| site.home("acs").as_deref() == Some("n2"));
     let (text, _) = site.output("n2", &["status"]);
-    assert!(text.contains("avoids n1 for ") && text.contains("it gave up"), "{text}");
+    assert!(text.contains("will not retry n1 for ") && text.contains("it gave up"), "{text}");
     site.crash("acs", "n2");
     site.wait("nobody to have it", |sheet| sheet["groups"][0]["node"].is_null());
     let why = || site.output("n1", &["why", "acs"]).0;

@@ -22,12 +22,12 @@ const LINES: [&str; 15] = [
     "etcd has lost data",
     "no node is able to run it",
     "waits for fencing of",
-    "could not fence",
+    "failed its check",
     "drained by",
     "maintenance by",
     "paused by",
     "another machine has this name",
-    "other versions of its tree on",
+    "its tree file differs on",
     "the clock was set",
     "earlier moves",
 ];
@@ -191,7 +191,7 @@ fn a_dead_node_is_not_called_fenced_before_it_is() {
     night.wait_until_up(one);
     let two = night.node("n2", &tree);
     // The broken fence agent is detected before any node has died.
-    night.wait_for(two, "could not fence");
+    night.wait_for(two, "failed its check");
     let tried = night.nodes[two].client(&["cluster", "fence", "--test", "n1"]);
     assert_eq!(tried.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&tried.stdout).contains("n1 cannot be fenced"));
@@ -205,7 +205,7 @@ fn a_dead_node_is_not_called_fenced_before_it_is() {
     night.wait_until_up(two);
     let text = night.status(two);
     says(&text, "its node was dead");
-    assert!(!text.contains("could not fence"), "that was said of a node that lived: {text}");
+    assert!(!text.contains("failed its check"), "that was said of a node that lived: {text}");
     // The node is retired.
     night.nodes[two].ask(&["cluster", "remove", "n1"]);
     night.nodes[two].wait("nothing to be known of it", |bed| {
@@ -262,7 +262,7 @@ fn whose_word_it_is_and_which_nodes_differ_is_in_the_status() {
     let one = night.node("n1", &patient());
     night.wait_until_up(one);
     let two = night.node("n2", &patient().replace("sleep 1000", "sleep 2000"));
-    night.wait_for(one, "other versions of its tree on");
+    night.wait_for(one, "its tree file differs on");
     night.nodes[one].ask(&["cluster", "drain", "n2", "-m", "memory"]);
     night.wait_for(one, "drained by");
     night.nodes[one].ask(&["cluster", "undrain", "n2"]);

@@ -493,6 +493,6 @@ fn a_tree_with_failover_is_refused_where_it_cannot_take_part() {
     check(
         etcd,
         &["g.toml", "--at", "g"],
-        "cannot run g: it has [failover], and a cluster places whole trees",
+        "cannot run g: it has [failover], so it can only run as a whole",
     );
 }

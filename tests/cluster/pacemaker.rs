@@ -282,7 +282,7 @@ fn what_has_ended_is_told_with_its_reason_however_long_its_host_takes_to_say_it(
     };
     let starting = act("start").spawn().expect("it starts");
     // The pause must outlast the time after which the agent gives up on an absent daemon.
-    let source = include_str!("../../src/cli/ocf.rs");
+    let source = include_str!("../../src/pacemaker/agent.rs");
     let (_, rest) =
         source.split_once("MAX_DAEMON_ABSENCE: Duration = Duration::from_secs(").expect("the limit");
     let seconds: u64 = rest.split(')').next().and_then(|number| number.parse().ok()).expect("a number");

@@ -238,7 +238,7 @@ fn layers_stay_and_are_checked_with_what_is_written() {
     fs::write(layers.join("site.toml"), layer).expect("a layer");
     site.import(&[], 0, &["no tree changes"]);
     fs::remove_dir_all(site.dir.path().join("CDB/MACI/Containers/b")).expect("a container goes");
-    site.import(&[], 78, &["cannot plan OUT/gas01/acs.toml with its layers", "site.toml:3:1"]);
+    site.import(&[], 78, &["cannot load OUT/gas01/acs.toml with its layers", "site.toml:3:1"]);
     assert_eq!(fs::read_to_string(layers.join("site.toml")).expect("the layer"), layer);
 }
 
@@ -273,7 +273,7 @@ fn hundreds_of_containers_have_ports_of_their_own_and_a_tree_that_can_be_planned
     for n in 0..480 {
         site.container(&format!("c{n:03}"), &format!("ImplLang=\"{}\"", langs[n % 3]));
     }
-    site.import(&[], 0, &["read: 480 containers"]);
+    site.import(&[], 0, &["found 480 containers"]);
     let text = site.text("gas01");
     let mut ports: Vec<&str> =
         text.split("tcp = \"${addr}:").skip(1).filter_map(|rest| rest.split('"').next()).collect();

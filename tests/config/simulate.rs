@@ -49,7 +49,7 @@ fn a_simulation_tells_cause_and_effects_on_a_clock_from_0() {
     10.103  b         rest_for_one: also restarts 1 sibling; restart 1 of 1 in
                       1m
     10.103  c         restarts together with b
-    10.103  c         asked to stop: SIGTERM, 5s
+    10.103  c         asked to stop: SIGTERM, timeout 5s
     10.123  c         ended: exit 0; no processes left
     10.124  b         started
     10.224  b         ready: \"up\"
@@ -58,9 +58,9 @@ fn a_simulation_tells_cause_and_effects_on_a_clock_from_0() {
     10.324  b         ended: SIGKILL, not sent by woodward
     10.324  b         limit exceeded: t gives up, the tree stops
     10.324  t         stopping: shutdown
-    10.324  c         asked to stop: SIGTERM, 5s
+    10.324  c         asked to stop: SIGTERM, timeout 5s
     10.344  c         ended: exit 0; no processes left
-    10.344  a         asked to stop: SIGTERM, 5s
+    10.344  a         asked to stop: SIGTERM, timeout 5s
     10.364  a         ended: exit 0; no processes left
     10.364  t         ended: shutdown
     10.364  t         tree ended: it gave up
@@ -78,7 +78,7 @@ fn a_simulation_without_faults_is_a_start_and_a_stop() {
      0.001  t         1 of 1 up
     10.001  t         asked to stop
     10.001  t         stopping: shutdown
-    10.001  web       asked to stop: SIGTERM, 5s
+    10.001  web       asked to stop: SIGTERM, timeout 5s
     10.021  web       ended: exit 0; no processes left
     10.021  t         ended: shutdown
     10.021  t         tree ended: stopped on request";
@@ -103,7 +103,7 @@ fn a_replay_shows_events_effects_and_changes_of_state() {
     event t/a: report: child_terminated, crash
     event t/a: rest_for_one: also restarts 1 sibling; restart 1 of 3 in 10s
     event t/b: restarts together with a
-    event t/b: asked to stop: 5s
+    event t/b: asked to stop: timeout 5s
     ask 3 to stop within 5s
     t/a: up as 2 -> waiting as 2
     t/b: up as 3 -> stopping as 3

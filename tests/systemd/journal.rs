@@ -50,7 +50,7 @@ fn lines_and_facts_are_found_by_path_and_explained() {
     }
     assert_eq!((seen(1, "MESSAGE"), seen(1, "PRIORITY"), seen(1, "WOODWARD_SEQ")), ("bad", "3", "2"));
     // A line over journald's limit arrives complete, split into several records.
-    let long = |record: &Value| field(record, "MESSAGE").trim_end_matches(" [woodward: goes on]").len();
+    let long = |record: &Value| field(record, "MESSAGE").trim_end_matches(" [woodward: line continues]").len();
     let last = lines.len() - 1;
     assert_eq!(lines[2..last].iter().map(long).sum::<usize>(), 100_000);
 

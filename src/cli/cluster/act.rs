@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use woodward_engine::Time;
 
-use super::super::target::Target;
-use super::super::wait::{self as waiting, Timeout, Wait};
 use super::{Member, as_json};
 use crate::control::client::Client;
 use crate::control::cluster::sheet::{Part, Sheet};
-use crate::diagnostic::quantities;
+use crate::control::target::Target;
 use crate::os::clock;
 use crate::record::format::about;
 use crate::report::{self, Code, Failure};
+use crate::ui::wait::{self as waiting, Timeout, Wait};
+use crate::values::quantities;
 
 /// The interval between two polls of the cluster status.
 const RETRY_DELAY: Duration = Duration::from_millis(50);

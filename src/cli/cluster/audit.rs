@@ -3,19 +3,19 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::super::last;
-use super::super::story;
-use super::super::style::{Style, WIDTH, wrap};
-use super::super::target;
 use super::as_json;
 use crate::audit::{Audit, Record, audit, nodes};
 use crate::control::client::Client;
-use crate::diagnostic::quantities;
+use crate::control::offline;
+use crate::control::target;
 use crate::os::clock;
 use crate::record::fact::FactLine;
 use crate::record::format;
 use crate::record::steady::steady;
 use crate::report::{self, Code, Failure};
+use crate::ui::story;
+use crate::ui::style::{Style, WIDTH, wrap};
+use crate::values::quantities;
 
 /// The current file of a history directory.
 const HISTORY: &str = "history.jsonl";
@@ -86,7 +86,7 @@ fn records(args: &Args) -> Result<Vec<Record>, Failure> {
     }
     if args.files.is_empty() && args.sockets.is_empty() {
         let kept = target::host().kept(None);
-        all.extend(kept.values().filter_map(last::facts));
+        all.extend(kept.values().filter_map(offline::facts));
     }
     let records = nodes::records(all);
     match records.is_empty() {

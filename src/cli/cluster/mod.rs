@@ -6,10 +6,8 @@
 
 mod act;
 mod audit;
-mod page;
 mod rare;
-#[cfg(test)]
-mod samples;
+mod status;
 mod what_if;
 mod why;
 
@@ -17,13 +15,13 @@ use std::process::ExitCode;
 
 use serde::de::DeserializeOwned;
 
-use super::target::Target;
 use crate::control::client::{Client, Endpoint, encode};
 use crate::control::cluster::sheet::{Part, Sheet};
 use crate::control::message::Problem;
-use crate::diagnostic::durations::lasted;
+use crate::control::target::Target;
 use crate::pacemaker;
 use crate::report::{self, Code, Failure};
+use crate::values::durations::lasted;
 
 /// Inspect and control a failover cluster
 #[derive(clap::Args)]
@@ -34,7 +32,7 @@ pub struct Args {
 
 #[derive(clap::Subcommand)]
 enum Verb {
-    Status(page::Args),
+    Status(status::Args),
     Why(why::Args),
     WhatIf(what_if::Args),
     Move(act::MoveArgs),
@@ -54,7 +52,7 @@ enum Verb {
 /// Runs the `woodward cluster` subcommand.
 pub fn run(args: Args) -> ExitCode {
     report::end(match args.verb {
-        Verb::Status(args) => page::run(&args),
+        Verb::Status(args) => status::run(&args),
         Verb::Why(args) => why::run(&args),
         Verb::WhatIf(args) => what_if::run(&args),
         Verb::Move(args) => act::shift(&args),
@@ -176,7 +174,7 @@ impl Member {
             return Ok(asked.to_owned());
         }
         let failure = Failure::usage(format!("cannot find {asked}: there is no {what} with that name"));
-        Err(match crate::diagnostic::nearest(asked, names.iter().copied()) {
+        Err(match crate::values::nearest(asked, names.iter().copied()) {
             Some(near) => failure.hint(format!("did you mean {near}?")),
             None => failure.hint(match names {
                 [] => format!("there is no {what} in the cluster {}", self.sheet.cluster),
@@ -246,13 +244,13 @@ fn where_it_is(part: &Part, now: u64) -> String {
 /// Formats `value` as JSON with a trailing newline.
 fn as_json<T: serde::Serialize>(value: &T) -> Result<String, Failure> {
     let text = serde_json::to_string_pretty(value);
-    text.map(|text| text + "\n").map_err(|error| super::target::misread(&error).into())
+    text.map(|text| text + "\n").map_err(|error| crate::control::target::misread(&error).into())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use samples::{NOW, night};
+    use crate::ui::samples::{NOW, night};
 
     #[test]
     fn a_daemon_of_the_first_release_that_does_not_know_a_word_is_to_be_upgraded() {

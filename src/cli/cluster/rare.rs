@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use super::super::style::{Style, WIDTH, wrap};
-use super::super::target::Target;
 use super::act::{OutputArgs, RequestArgs, ask, end, wait};
 use super::{Member, as_json};
 use crate::cluster::looks::Look;
 use crate::control::client::encode;
 use crate::control::cluster::sheet::{Seen, Sheet};
-use crate::diagnostic::durations::lasted;
-use crate::diagnostic::quantities;
+use crate::control::target::Target;
 use crate::report::{self, Code, Failure};
+use crate::ui::style::{Style, WIDTH, wrap};
+use crate::values::durations::lasted;
+use crate::values::quantities;
 
 /// How long to wait for a change to reach every node.
 const PROPAGATION_TIME: Duration = Duration::from_secs(5);

@@ -1,13 +1,13 @@
 //! `woodward cluster what-if kill NODE`: previews what would happen to a node's groups. The preview uses the
 //! same placement code as a real failover.
 
-use super::super::style::{Style, WIDTH, blanks, width, wrap};
-use super::super::target::Target;
 use super::{Member, as_json};
 use crate::control::client::encode;
 use crate::control::cluster::sheet::{Foretold, Sheet};
-use crate::diagnostic::durations::tenths;
+use crate::control::target::Target;
 use crate::report::{self, Code, Failure};
+use crate::ui::style::{Style, WIDTH, blanks, width, wrap};
+use crate::values::durations::tenths;
 
 /// Preview where groups would move if nodes failed
 #[derive(clap::Args)]
@@ -110,8 +110,8 @@ fn up(sheet: &Sheet, one: &Foretold) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::samples::night;
     use super::*;
+    use crate::ui::samples::night;
 
     #[test]
     fn where_each_group_goes_in_which_order_and_what_stays_down() {

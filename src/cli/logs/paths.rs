@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use crate::cli::cluster::not_here;
-use crate::cli::last::{self, Last};
 use crate::cli::selection::{is_pattern, matching};
-use crate::cli::target::{Target, warn_if_silent};
 use crate::control::client::{Client, Endpoint};
+use crate::control::offline::{self, Last};
+use crate::control::target::{Target, warn_if_silent};
 use crate::report::{Code, Failure};
 use crate::runtime::view::Row;
 
@@ -45,7 +45,7 @@ pub struct Scope<'a> {
 impl Scope<'_> {
     /// Resolves the paths. `client` is the result of looking for daemons.
     pub fn select<'c>(&self, client: Result<&'c Client, Failure>) -> Result<Selected<'c>, Failure> {
-        let known = || last::known(self.state, self.target.is_settled());
+        let known = || offline::known(self.state, self.target.is_settled());
         let client = match client {
             Ok(client) => client,
             Err(failure) if failure.code == Code::NoDaemon && !self.follow => {
@@ -66,7 +66,7 @@ impl Scope<'_> {
                 let Some(gone) = paths.iter().find(|path| client.locate(path).is_err()) else {
                     return Err(unknown);
                 };
-                Ok(Selected::Stored { failure: last::gone(client, gone), known, paths })
+                Ok(Selected::Stored { failure: offline::gone(client, gone), known, paths })
             }
             Err(failure) => Err(failure),
         }
@@ -108,7 +108,7 @@ impl Scope<'_> {
         let mut paths = Vec::new();
         for asked in self.paths {
             if !is_pattern(asked) {
-                paths.push(last::locate(known, asked)?.1);
+                paths.push(offline::locate(known, asked)?.1);
                 continue;
             }
             let all = known.iter().flat_map(|last| &last.rows).map(|row| row.path.as_str());

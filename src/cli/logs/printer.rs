@@ -1,6 +1,6 @@
 //! Formats lines of output as text or JSON.
 
-use super::filter::displayed;
+use crate::log_search::filter::displayed;
 use crate::os::clock;
 use crate::record::{Line, format};
 use crate::report;

@@ -5,10 +5,10 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use woodward_engine::spec::{Kind, Restart, Strategy, Supervisor};
 
-use super::draw::{longest_stop, ready_when};
 use crate::plan::{Plan, outline};
 use crate::secrets::hide_value;
 use crate::tree::Reading;
+use crate::ui::plan::{longest_stop, ready_when};
 
 /// Returns the tree with one entry for each child. A supervisor precedes its children.
 pub fn tree(plan: &Plan) -> Value {

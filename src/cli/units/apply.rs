@@ -18,15 +18,16 @@ use std::path::PathBuf;
 
 use serde::Serialize;
 
-use super::super::style::{blanks, width};
-use super::asked::{Asked, Rendered};
-use super::generate::refused;
+use super::asked::Asked;
+use super::asked::refused;
 use super::install::{ending, free};
-use super::place::{Place, agreed};
 use super::summary::Report;
-use super::systemctl::{Manager, loaded};
-use crate::cli::wait::{Timeout, Wait};
 use crate::report::{self, Code, Failure, say};
+use crate::systemd::Rendered;
+use crate::systemd::place::{Place, agreed};
+use crate::systemd::systemctl::{Manager, loaded};
+use crate::ui::style::{blanks, width};
+use crate::ui::wait::{Timeout, Wait};
 use crate::units::forecast::{Because, Fate, Forecast, Model, What, foresee};
 use crate::units::manifest::{self, File, Step};
 

@@ -3,13 +3,13 @@
 use std::path::{Path, PathBuf};
 
 use super::super::check::{reading, variable};
-use super::systemctl;
-use crate::diagnostic::{Diagnostic, Severity};
-use crate::plan::Plan;
+use crate::diagnostic::Severity;
 use crate::report::{Code, Failure};
+use crate::systemd::systemctl;
+use crate::systemd::{Rendered, this_program};
 use crate::tree::{self};
-use crate::units::template::{self, Instances, Misfit};
-use crate::units::{self, Deviation, Mode, Options, Release, Rendering, Scope};
+use crate::units::template::{self, Instances};
+use crate::units::{self, Deviation, Mode, Options, Release, Scope};
 
 /// The tree to render and the options for rendering it.
 #[derive(clap::Args)]
@@ -64,20 +64,6 @@ pub struct Asked {
     /// Path of woodward on the target [default: as here]
     #[arg(long, value_name = "PATH")]
     pub program: Option<PathBuf>,
-}
-
-/// A tree together with the units rendered from it.
-pub struct Rendered {
-    /// The plan read from the tree file.
-    pub plan: Plan,
-    /// The options that the tree was rendered with.
-    pub options: Options,
-    /// The generated units and their deviations.
-    pub rendering: Rendering,
-    /// With `--template`, the units that the template cannot express.
-    pub misfits: Vec<Misfit>,
-    /// Warnings about the tree. Warnings about this host are included only if the units are meant for it.
-    pub warnings: Vec<Diagnostic>,
 }
 
 impl Asked {
@@ -153,11 +139,6 @@ fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_path_buf())
 }
 
-/// Returns the path of the running woodward binary.
-pub fn this_program() -> PathBuf {
-    std::env::current_exe().unwrap_or_else(|_| PathBuf::from("/usr/bin/woodward"))
-}
-
 fn values(text: &str) -> Result<(String, Vec<String>), String> {
     let (name, values) = text.split_once('=').ok_or("expected NAME=FIRST..LAST or NAME=A,B,C")?;
     Ok((name.to_owned(), template::values(values)?))
@@ -185,4 +166,21 @@ fn prefix(text: &str) -> Result<String, String> {
     } else {
         Err("use only letters, digits, `_`, `-`, `:` and `.`, and do not start with `.`".to_owned())
     }
+}
+
+/// Returns the error for `--strict` if the units have deviations that were not accepted.
+pub fn refused(rendered: &Rendered, strict: bool) -> Option<Failure> {
+    let unaccepted = rendered.rendering.unaccepted(&rendered.options);
+    let mut names: Vec<&str> = unaccepted.map(|deviates| deviates.deviation.name()).collect();
+    names.sort_unstable();
+    names.dedup();
+    if !strict || names.is_empty() {
+        return None;
+    }
+    let names = names.join(",");
+    let message = format!("cannot generate exactly equivalent units for {}: {names}", rendered.plan.tree.id);
+    Some(
+        Failure::new(Code::Config, message)
+            .hint(format!("nothing was written; use --mode supervised or --accept {names}")),
+    )
 }

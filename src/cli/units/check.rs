@@ -2,11 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use super::asked::{Asked, Rendered};
-use super::generate::refused;
-use super::place::{Place, why};
+use super::asked::Asked;
+use super::asked::refused;
 use super::summary::Report;
 use crate::report::{self, Code, Failure};
+use crate::systemd::Rendered;
+use crate::systemd::place::{Place, why};
 use crate::units::manifest::{self, File, Step, What};
 
 /// Check that a directory's units match a tree

@@ -2,11 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use super::super::differing::hunks;
-use super::super::style::Style;
 use super::asked::Asked;
-use super::place::{Place, why};
 use crate::report::{self, Code, Failure};
+use crate::systemd::place::{Place, why};
+use crate::ui::diff::hunks;
+use crate::ui::style::Style;
 use crate::units::manifest::{self, File, Step, What};
 
 /// Show what generating units would change in a directory

@@ -9,13 +9,13 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 
 use super::super::check::{reading, variable};
-use super::super::style::{WIDTH, blanks, wrap};
 use super::asked::Asked;
-use super::place::Place;
-use super::search_path::Named;
 use crate::report::{self, Code, Failure, say};
 use crate::secrets::hide;
+use crate::systemd::place::Place;
+use crate::systemd::search_path::Named;
 use crate::tree::WrittenKey;
+use crate::ui::style::{WIDTH, blanks, wrap};
 use crate::units::explain::{Explained, Origin, explain};
 use crate::units::model::Why;
 use crate::units::read::{Loaded, UnitGraph};

@@ -2,11 +2,12 @@
 
 use std::path::PathBuf;
 
-use super::asked::{Asked, Rendered};
+use super::asked::Asked;
+use super::asked::refused;
 use super::check;
-use super::place::{Place, agreed};
 use super::summary::Report;
 use crate::report::{self, Code, Failure};
+use crate::systemd::place::{Place, agreed};
 use crate::units::manifest;
 
 /// Generate systemd units from a tree
@@ -69,21 +70,4 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     }
     report.tell(&rendered, args.json)?;
     agreed.map(|()| Code::Done)
-}
-
-/// Returns the error for `--strict` if the units have deviations that were not accepted.
-pub fn refused(rendered: &Rendered, strict: bool) -> Option<Failure> {
-    let unaccepted = rendered.rendering.unaccepted(&rendered.options);
-    let mut names: Vec<&str> = unaccepted.map(|deviates| deviates.deviation.name()).collect();
-    names.sort_unstable();
-    names.dedup();
-    if !strict || names.is_empty() {
-        return None;
-    }
-    let names = names.join(",");
-    let message = format!("cannot generate exactly equivalent units for {}: {names}", rendered.plan.tree.id);
-    Some(
-        Failure::new(Code::Config, message)
-            .hint(format!("nothing was written; use --mode supervised or --accept {names}")),
-    )
 }

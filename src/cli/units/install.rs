@@ -3,14 +3,15 @@
 
 use std::path::{Path, PathBuf};
 
-use super::asked::{Asked, Rendered};
-use super::generate::refused;
-use super::place::{Place, agreed};
-use super::search_path::shadowed;
+use super::asked::Asked;
+use super::asked::refused;
 use super::summary::Report;
-use super::systemctl::{Manager, loaded};
-use crate::cli::wait::{Timeout, Wait};
 use crate::report::{self, Code, Failure};
+use crate::systemd::Rendered;
+use crate::systemd::place::{Place, agreed};
+use crate::systemd::search_path::shadowed;
+use crate::systemd::systemctl::{Manager, loaded};
+use crate::ui::wait::{Timeout, Wait};
 use crate::units::manifest::{self, Step, What};
 use crate::units::{Section, Unit};
 

@@ -12,28 +12,22 @@ mod apply;
 mod asked;
 mod check;
 mod diff;
-mod directories;
-mod exec;
 mod explain;
-mod gate;
 mod generate;
-pub mod generator;
 mod import;
 mod install;
 mod lint;
 mod package;
-mod place;
 mod remove;
-mod search_path;
 mod summary;
 mod switch;
-mod systemctl;
 
 use std::process::ExitCode;
 
 use clap::Subcommand;
 
 use crate::report;
+use crate::systemd::{admission, directories, exec};
 
 /// Convert trees to systemd units and back
 #[derive(clap::Args)]
@@ -63,19 +57,19 @@ enum Verb {
     Switch(switch::Args),
     /// Decide whether a unit may start (ExecCondition=)
     #[command(hide = true)]
-    Admit(gate::Args),
+    Admit(admission::Args),
     /// Record that a unit became ready (ExecStartPost=)
     #[command(hide = true)]
-    Up(gate::Args),
+    Up(admission::Args),
     /// Check whether a stopped unit failed its first start
     #[command(hide = true)]
-    Failed(gate::Args),
+    Failed(admission::Args),
     /// Check whether a unit's exit also stops its supervisor
     #[command(hide = true)]
-    Ended(gate::Args),
+    Ended(admission::Args),
     /// Stop the units that are left below a stopped anchor
     #[command(hide = true)]
-    Close(gate::Args),
+    Close(admission::Args),
 }
 
 /// Runs the selected `units` subcommand.
@@ -94,10 +88,10 @@ pub fn run(args: Args) -> ExitCode {
         Verb::Remove(args) => remove::run(&args),
         Verb::Package(args) => package::run(*args),
         Verb::Switch(args) => switch::run(&args),
-        Verb::Admit(args) => return gate::admit(&args),
-        Verb::Up(args) => return gate::up(&args),
-        Verb::Failed(args) => return gate::failed(&args),
-        Verb::Ended(args) => return gate::ended(&args),
-        Verb::Close(args) => return gate::close(&args),
+        Verb::Admit(args) => return admission::admit(&args),
+        Verb::Up(args) => return admission::up(&args),
+        Verb::Failed(args) => return admission::failed(&args),
+        Verb::Ended(args) => return admission::ended(&args),
+        Verb::Close(args) => return admission::close(&args),
     })
 }

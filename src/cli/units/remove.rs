@@ -1,13 +1,13 @@
 //! `woodward units remove`: stops a tree and removes all its units.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use super::super::run::id_of;
-use super::place::{ANEW, Place, agreed};
-use super::systemctl::{Manager, loaded};
-use crate::cli::wait::{Timeout, Wait};
+use crate::daemon::trees::id_of;
 use crate::report::{self, Code, Failure};
+use crate::systemd::place::{ANEW, Place, agreed};
+use crate::systemd::systemctl::slices_of;
+use crate::systemd::systemctl::{Manager, loaded};
+use crate::ui::wait::{Timeout, Wait};
 use crate::units::{Scope, manifest};
 
 /// Stop a tree and remove its units
@@ -84,22 +84,6 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     }
     report::print(&out);
     Ok(Code::Done)
-}
-
-/// Returns the slices of these units and their ancestors, deepest first. The slices have no files, and
-/// systemd keeps them even when they are empty.
-pub(super) fn slices_of<'t>(units: impl IntoIterator<Item = &'t str>) -> Vec<String> {
-    let mut slices = BTreeSet::new();
-    for text in units {
-        let written = text.lines().filter_map(|line| line.strip_prefix("Slice=")?.strip_suffix(".slice"));
-        for slice in written.filter(|slice| !["", "-", "system", "user", "app"].contains(slice)) {
-            let ends = slice.match_indices('-').map(|(at, _)| at).chain([slice.len()]);
-            slices.extend(ends.map(|end| format!("{}.slice", &slice[..end])));
-        }
-    }
-    let mut slices: Vec<String> = slices.into_iter().collect();
-    slices.sort_by_key(|slice| std::cmp::Reverse(slice.len()));
-    slices
 }
 
 fn unknown(place: &Place, id: &str, dir: &Path) -> Failure {

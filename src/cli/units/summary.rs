@@ -7,9 +7,9 @@ use std::path::Path;
 
 use serde::Serialize;
 
-use super::super::style::{WIDTH, blanks, wrap};
-use super::asked::Rendered;
 use crate::report::{self, Code, Failure, say, say_as_it_is};
+use crate::systemd::Rendered;
+use crate::ui::style::{WIDTH, blanks, wrap};
 use crate::units::Mode;
 use crate::units::manifest::{File, Step, What};
 

@@ -8,8 +8,8 @@ use std::fs;
 use std::path::PathBuf;
 
 use super::apply::{Now, announce, carry_out, now, prepare, text};
-use super::systemctl::Manager;
 use crate::report::{Code, Failure};
+use crate::systemd::systemctl::Manager;
 use crate::units::Scope;
 use crate::units::forecast::{Model, foresee};
 

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use super::Project;
 use super::service::{links, volumes_from};
 use super::yaml::{Node as Yaml, Value};
-use crate::units::read::import::text::{Node, list, string, table};
+use crate::tree::write::{Node, list, string, table};
 
 /// The keys that have a single value, each with its `docker run` flag.
 const ONE: &[(&str, &str)] = &[

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use super::size::Totals;
 use super::{Asked, Ids, Imported, Remark, dotenv, interpolation, short};
 use crate::input::limits::{ERRORS, NESTING};
-use crate::units::read::import::text::{Node, id, list, string};
+use crate::tree::write::{Node, id, list, string};
 use yaml::{Node as Yaml, Value};
 
 /// The file names that Compose finds by default, each with the override file that it merges automatically.

@@ -8,9 +8,9 @@ use super::super::dotenv;
 use super::Project;
 use super::container::{is_container, said_of};
 use super::yaml::{Node as Yaml, Value};
-use crate::diagnostic::durations;
-use crate::diagnostic::quantities;
-use crate::units::read::import::text::{Node, list, string, table};
+use crate::tree::write::{Node, list, string, table};
+use crate::values::durations;
+use crate::values::quantities;
 
 /// The keys that are converted for a service without a container.
 const KNOWN: &[&str] = &[

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use super::super::ini::{Entry, Section};
 use super::{Names, Reader, limit, truth};
-use crate::diagnostic::quantities;
-use crate::units::read::import::text::{Node, list, string, table};
+use crate::tree::write::{Node, list, string, table};
+use crate::values::quantities;
 
 /// The keys that a program section may have.
 const KNOWN: &[&str] = &[

@@ -330,7 +330,7 @@ fn another_file_of_the_keeper_holds_the_deadline_on() {
     it.line("lease 5 ", "over");
     it.wait_until("its end", || !is_there(service));
     let errors = fs::read_to_string(it.bed.dir.join("errors")).expect("a file");
-    assert!(!errors.contains("cannot be replaced"), "{errors}");
+    assert!(!errors.contains("cannot upgrade the keeper"), "{errors}");
 }
 
 fn a_wall_clock_set_forward_brings_the_deadline_nearer_and_back_does_nothing() {

@@ -34,8 +34,8 @@ use woodward_keeper::rights::{Mounting, capable, mounting};
 
 use super::program::{self, Attempt};
 use super::{Program, SpawnError};
-use crate::diagnostic::encoding;
 use crate::plan::Bound;
+use crate::values::encoding;
 
 pub use enter::enter;
 pub use isolate::handles;

@@ -12,7 +12,6 @@ use woodward_engine::Exit;
 use super::commands::Additions;
 use super::probe_output::ProbeOutput;
 use super::state::WorkerState;
-use crate::diagnostic::durations;
 use crate::os::{ProcessEvent, SpawnError};
 use crate::plan::{Probe, container};
 use crate::record::format;
@@ -22,6 +21,7 @@ use crate::runtime::readiness::{
     self, ATTEMPT_TIMEOUT, COMMAND_TIMEOUT, FileStamp, NotReady, is_lack, until,
 };
 use crate::runtime::task::OWN;
+use crate::values::durations;
 
 /// Starts a task that waits for the readiness condition and reports to the worker. Returns `None` for
 /// `notify`, which needs no task.

@@ -17,9 +17,9 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::{Shared, User};
+use crate::net::renewed::Renewed;
+use crate::net::tls::{Files, Tls, TlsError};
 use crate::settings;
-use crate::store::renewed::Renewed;
-use crate::store::tls::{Files, Tls, TlsError};
 
 /// The interval at which the files are checked for changes.
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);

@@ -22,8 +22,8 @@ use super::credentials::Login;
 use super::gateway::{
     self, Anybody, Headed, Header, LoggedIn, Problem, RANGE, Ranged, STATUS, Status, TXN, is_full,
 };
-use crate::store::http::{self, Connection, Place};
-use crate::store::tls::Tls;
+use crate::net::http::{self, Connection, Place};
+use crate::net::tls::Tls;
 use crate::store::{Seat, StoreError};
 
 /// The delay before a refused login or a name lookup is repeated.

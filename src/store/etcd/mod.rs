@@ -46,9 +46,9 @@ use self::gateway::{Anybody, Base, Counts, Header, Led, Ranged, Status, Transact
 pub use self::gateway::{is_full, is_locked};
 use self::member::{Lane, Member};
 use super::codec::Prefix;
-use super::http::Place;
-use super::tls::{self, TlsError};
 use super::{Later, Seat, Snapshot, Store, StoreError, Watched};
+use crate::net::http::Place;
+use crate::net::tls::{self, TlsError};
 
 /// After a confirmed restore, revisions continue this far above the highest one that the confirming node has
 /// seen. No other node can be that far ahead.

@@ -10,8 +10,8 @@
 
 use woodward_engine::spec::{Child, Restart, Shutdown, Status, Worker};
 
-use crate::diagnostic::quantities;
 use crate::units::{Section, Unit};
+use crate::values::quantities;
 
 /// The signals that systemd treats as a clean exit: SIGHUP, SIGINT, SIGPIPE and SIGTERM.
 pub const CLEAN: [i32; 4] = [1, 2, 13, 15];

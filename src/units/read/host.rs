@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use super::Loaded;
-use super::import::text::HOST;
 use super::specifiers::Percent;
+use crate::tree::write::HOST;
 
 /// The host and manager that load the units. Specifiers with an unknown value are absent.
 #[derive(Clone, Debug, PartialEq, Eq)]

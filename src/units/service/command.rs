@@ -21,10 +21,10 @@ use woodward_engine::spec::{Kind, Shutdown};
 
 use super::Writer;
 use super::streams::own_log;
-use crate::diagnostic::quantities::{SIGRTMIN, signal_name};
 use crate::plan::container::TIDYING;
 use crate::plan::{KillMode, Reload, Stdin, background};
 use crate::units::{Deviation, Scope, escape, names, readiness};
+use crate::values::quantities::{SIGRTMIN, signal_name};
 
 /// The `PATH` for woodward's own scripts, which must work regardless of the service's `PATH`.
 const SCRIPT_PATH: &str = "PATH=/usr/sbin:/usr/bin:/sbin:/bin";

@@ -17,7 +17,7 @@ const INSTALLED: &[&str] =
 /// Returns the findings of `systemd-analyze verify` that are not already in `found`. Returns none if the tool
 /// is missing or this host's release is not the target release.
 pub fn verify(graph: &UnitGraph, scope: Scope, found: &[Finding]) -> Vec<Finding> {
-    if super::super::systemctl::release() != graph.release {
+    if crate::systemd::systemctl::release() != graph.release {
         return Vec::new();
     }
     let mut names: BTreeMap<PathBuf, String> = BTreeMap::new();

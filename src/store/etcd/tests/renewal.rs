@@ -89,8 +89,8 @@ mod certificates {
     use tokio_rustls::rustls::{RootCertStore, ServerConfig};
 
     use super::*;
+    use crate::net::tls::Files;
     use crate::store::etcd::credentials;
-    use crate::store::tls::Files;
 
     #[allow(clippy::disallowed_methods, reason = "a test starts a program")]
     fn openssl(dir: &Path, args: &str) {

@@ -175,7 +175,7 @@ pub fn kill(argv: &[String]) -> Option<String> {
         _ => return None,
     };
     let number = super::super::values::signal(name)?;
-    Some(crate::diagnostic::quantities::signal_name(number))
+    Some(crate::values::quantities::signal_name(number))
 }
 
 /// Splits `woodward ready ... -- COMMAND` into the command and the tree's readiness and health keys.
@@ -237,7 +237,7 @@ pub fn asked(argv: &[String]) -> Option<Vec<(String, String)>> {
         return None;
     }
     let (mut keys, mut at) = (Vec::new(), 2);
-    let string = super::text::string;
+    let string = crate::tree::write::string;
     let health = |keys: &[(String, String)]| keys.iter().any(|(key, _)| key.starts_with("health."));
     while let Some(word) = argv.get(at).filter(|word| *word != "--") {
         at += 1;
@@ -275,7 +275,7 @@ pub fn asked(argv: &[String]) -> Option<Vec<(String, String)>> {
             // The probe command extends to a lone `;`.
             let rest: Vec<String> = argv[at - 1..].iter().take_while(|word| *word != ";").cloned().collect();
             at += rest.len();
-            keys.push((key, super::text::list(rest)));
+            keys.push((key, crate::tree::write::list(rest)));
             continue;
         }
         let value = if key == "ready.status" || key == "health.status" { value } else { string(&value) };

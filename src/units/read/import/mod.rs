@@ -12,7 +12,6 @@ mod own;
 mod socket;
 #[cfg(test)]
 mod tests;
-pub(crate) mod text;
 mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,8 +21,8 @@ use super::lint::{self, Finding};
 use super::text::Assignment;
 use crate::diagnostic::Place;
 
+use crate::tree::write::{self, Node, string, table};
 use group::{Group, Strategy};
-use text::{Node, string, table};
 use worker::Reader;
 
 /// The keys that refer to other units. They are evaluated for all units together.
@@ -130,7 +129,7 @@ pub fn import(graph: &UnitGraph, id: Option<&str>) -> Option<Imported> {
     let root = own.then(|| own::import(graph, &members, &mut imported)).flatten();
     let mut root = root.unwrap_or_else(|| others(graph, &members, &mut imported));
     if let Some(id) = id {
-        root.id = text::id(id);
+        root.id = write::id(id);
     }
     root.comments.extend(imported.left.iter().take(templates.len()).map(Left::comment));
     imported.text = root.root();
@@ -385,14 +384,14 @@ fn uncircle(root: &mut Node, imported: &mut Imported) {
 
 fn stem(graph: &UnitGraph, at: usize) -> String {
     let name = graph.name(at);
-    text::id(name.strip_suffix(".service").unwrap_or(name))
+    write::id(name.strip_suffix(".service").unwrap_or(name))
 }
 
 /// Returns the id for the root: the requested target's name, or the common prefix of the unit names.
 fn root_id(graph: &UnitGraph, members: &[usize]) -> String {
     let target = graph.units.iter().find(|unit| unit.asked && unit.loaded.name.kind == "target");
     if let Some(target) = target {
-        return text::id(target.loaded.name.full.trim_end_matches(".target"));
+        return write::id(target.loaded.name.full.trim_end_matches(".target"));
     }
     let names: Vec<String> = members.iter().map(|at| stem(graph, *at)).collect();
     let Some(first) = names.first() else { return "units".to_owned() };

@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use super::super::graph::UnitGraph;
 use super::group;
-use super::text::{Node, string, table};
 use super::worker::Reader;
 use super::{Found, Imported};
-use crate::diagnostic::durations::show;
+use crate::tree::write::{Node, string, table};
 use crate::units::native::UP;
+use crate::values::durations::show;
 
 /// Returns a unit's path in its tree, or `None` if woodward did not generate it.
 pub fn path(graph: &UnitGraph, at: usize) -> Option<String> {

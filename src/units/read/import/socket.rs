@@ -3,7 +3,7 @@
 use super::super::graph::UnitGraph;
 use super::super::values;
 use super::Left;
-use super::text::string;
+use crate::tree::write::string;
 
 /// One entry of `listen`, as key-value pairs.
 pub type Listen = Vec<(&'static str, String)>;

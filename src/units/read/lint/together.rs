@@ -265,7 +265,7 @@ fn limits(findings: &mut Findings<'_>, at: usize) {
         let message = format!(
             "after {starts} crashes of {}{many} within {}, {} has used up its own start limit and stays down",
             graph.name(*to),
-            crate::diagnostic::durations::show(interval),
+            crate::values::durations::show(interval),
             graph.name(at)
         );
         findings.say(&LIMIT_EATEN, at, graph.at(edge, message));

@@ -1,10 +1,10 @@
 //! Imports a service's process settings: user, limits, standard streams, resources, capabilities and sockets.
 
 use super::super::socket;
-use super::super::text::{list, string, table};
 use super::Reader;
 use super::run::DIRECTORIES;
 use crate::plan::sandbox::CAPABILITIES;
+use crate::tree::write::{list, string, table};
 use crate::units::read::text::BLANKS;
 use crate::units::read::values;
 

@@ -3,14 +3,14 @@
 use super::super::UNWRITTEN;
 use super::super::command::{self, ImportedCommand, Variables};
 use super::super::socket;
-use super::super::text::{list, string, table};
 use super::Reader;
-use crate::diagnostic::durations::show;
-use crate::diagnostic::quantities::signal_name;
+use crate::tree::write::{list, string, table};
 use crate::units::native::UP;
 use crate::units::read::graph::Service;
 use crate::units::read::quoting;
 use crate::units::read::values;
+use crate::values::durations::show;
+use crate::values::quantities::signal_name;
 
 /// The variables that are always set by someone else too. At start there is no way to tell whether an
 /// environment file set them, so they cannot be imported as defaults.

@@ -1,0 +1,35 @@
+//! `woodward cluster status`.
+
+use crate::cli::cluster::{Member, as_json};
+use crate::control::cluster::condition::ClusterReport;
+use crate::control::target::Target;
+use crate::report::{self, Code, Failure};
+use crate::ui::cluster::page;
+use crate::ui::style::{Style, watch};
+
+/// Show the nodes, the etcd members and where each group runs
+#[derive(clap::Args)]
+pub struct Args {
+    /// Refresh every second until Ctrl-C
+    #[arg(long, conflicts_with = "json")]
+    watch: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    target: Target,
+}
+
+/// Runs `cluster status`.
+pub fn run(args: &Args) -> Result<Code, Failure> {
+    let show = || {
+        let member = Member::find(&args.target)?;
+        let report = member.get("/v1/cluster")?.unwrap_or_else(|| ClusterReport::from(member.sheet));
+        if args.json { as_json(&report) } else { Ok(page(&report, Style::here())) }
+    };
+    if args.watch {
+        watch(show);
+    }
+    report::print(&show()?);
+    Ok(Code::Done)
+}

@@ -1,0 +1,225 @@
+//! `woodward logs`: prints the output of services.
+
+pub(super) mod paths;
+mod printer;
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use hyper::Method;
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+
+use super::events::history_of;
+use crate::control::client::{Client, encode};
+use crate::control::comes_after;
+use crate::control::message::Dropped;
+use crate::control::offline::Last;
+use crate::control::target::{Target, hear_each, misread};
+use crate::log_search::filter;
+use crate::log_search::filter::Filter;
+use crate::log_search::search::{Entry, Search, StreamKey};
+use crate::record::kinds::FactKind;
+use crate::record::stores::{Store, StoredFile};
+use crate::record::{JOURNAL, Line};
+use crate::report::{self, Code, Failure, say};
+use paths::{Query, Scope, Selected};
+use printer::Printer;
+
+/// Show service output
+#[derive(clap::Args)]
+pub struct Args {
+    /// Services or subtrees: paths, unique endings of paths, or patterns such as 'site/web*' [default: all]
+    #[arg(value_name = "PATH")]
+    paths: Vec<String>,
+    /// Keep printing new lines until interrupted
+    #[arg(short, long)]
+    follow: bool,
+    /// Show only the last N lines [default: 50, or all lines with --since or --until]
+    #[arg(short = 'n', long = "lines", visible_alias = "tail", value_name = "N")]
+    lines: Option<usize>,
+    #[command(flatten)]
+    filter: filter::Options,
+    /// Print one JSON object per line
+    #[arg(long)]
+    json: bool,
+    /// Use the history of `run --state DIR` if no daemon is running
+    #[arg(long, value_name = "DIR")]
+    state: Option<PathBuf>,
+    #[command(flatten)]
+    target: Target,
+}
+
+/// The number of lines that are shown by default.
+const LINES: usize = 50;
+/// A line count that exceeds what any daemon has in memory.
+const ALL: usize = 1_000_000_000;
+/// The maximum length of the path list in a request. With a longer list, the client does the filtering.
+const MAX_QUERY: usize = 8 << 10;
+/// Ends the warning about a daemon that does not respond.
+const MISSING: &str = "its lines are missing";
+
+/// Runs the command.
+pub fn run(args: Args) -> ExitCode {
+    report::end(logs(&args).map(|()| Code::Done))
+}
+
+fn logs(args: &Args) -> Result<(), Failure> {
+    let filter = Filter::new(&args.filter)?;
+    let (state, target) = (args.state.as_deref(), &args.target);
+    let scope = Scope { paths: &args.paths, state, target, follow: args.follow, missing: MISSING };
+    let client = target.client();
+    // A search keeps all log files open, so that rotation cannot hide one.
+    let _ = getrlimit(Resource::RLIMIT_NOFILE)
+        .and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard));
+    match scope.select(client.as_ref().map_err(Failure::clone))? {
+        Selected::Running(client, queries) => from_daemons(args, &filter, client, &queries),
+        Selected::Stored { known, paths, failure } => {
+            from_histories(args, &filter, known, &paths);
+            Err(failure)
+        }
+    }
+}
+
+fn from_daemons(args: &Args, filter: &Filter, client: &Client, queries: &[Query<'_>]) -> Result<(), Failure> {
+    let paths: Vec<String> = queries.iter().flat_map(|(_, paths)| paths.clone()).collect();
+    let mut printer = Printer::new(args.json, &paths);
+    let most = args.lines.unwrap_or(LINES);
+    // Filters apply before the limit, and a follower must know which lines are old.
+    let needs_all =
+        filter.is_set() || args.follow || queries.iter().any(|(_, paths)| path_list(paths).is_none());
+    let uri =
+        |route: &str, paths: &[String]| format!("/v1/{route}?path={}", path_list(paths).unwrap_or_default());
+    let answers = hear_each(queries, MISSING, |(endpoint, paths)| {
+        let count = if needs_all { ALL } else { most };
+        client.get::<Vec<Line>>(endpoint, &format!("{}&n={count}", uri("logs", paths)))
+    })?;
+    let mut memory: Vec<Line> =
+        answers.into_iter().flatten().filter(|line| paths::contains(&paths, &line.path)).collect();
+    let key = |line: &Line| (line.path.clone(), line.stream.clone());
+    let seen: HashMap<StreamKey, Line> = memory.iter().map(|line| (key(line), line.clone())).collect();
+    // The lines of each daemon are in order already.
+    memory.sort_by_key(|line| line.at);
+    if filter.is_set() || args.lines.is_some_and(|lines| lines > memory.len()) {
+        let mut stores: Vec<Store> = Vec::new();
+        for (endpoint, selected) in queries {
+            match client.get::<Vec<Store>>(endpoint, &uri("logs/stores", selected)) {
+                Ok(more) => {
+                    stores.extend(more.into_iter().filter(|store| paths::contains(selected, &store.path)))
+                }
+                Err(problem) => {
+                    say(format_args!("warning: only recent lines are searched: {}", problem.error))
+                }
+            }
+        }
+        let histories = || queries.iter().map(|(endpoint, _)| history_of(client, endpoint)).collect();
+        print(args, filter, Search::new(filter, &stores, memory, histories), &mut printer);
+    } else {
+        memory[memory.len().saturating_sub(most)..].iter().for_each(|line| printer.line(line));
+        printer.flush();
+    }
+    if !args.follow || filter.has_ended() {
+        return Ok(());
+    }
+    // The stream begins with the lines in memory, so nothing that arrived in the meantime is missed.
+    let requests = queries
+        .iter()
+        .map(|(endpoint, paths)| (*endpoint, format!("{}&n={ALL}&follow=true", uri("logs", paths))));
+    client.stream(&Method::GET, requests.collect(), |text| {
+        match serde_json::from_str::<Line>(text) {
+            Ok(line) => {
+                let is_new = seen.get(&key(&line)).is_none_or(|last| comes_after(&line, last));
+                if is_new && paths::contains(&paths, &line.path) && filter.accepts(line.at, &line.text) {
+                    printer.line(&line);
+                    printer.flush();
+                }
+            }
+            Err(_) => {
+                let Dropped { dropped } = serde_json::from_str(text).map_err(|error| misread(&error))?;
+                let note = format!("({dropped} lines were dropped here: this reader was too slow)");
+                report::print(&format!("{}\n", if args.json { text } else { &note }));
+            }
+        }
+        Ok(())
+    })?;
+    Err(Failure::new(Code::TryAgain, "cannot follow any longer: the daemon closed the connection"))
+}
+
+/// Encodes paths for a request, unless there are too many.
+fn path_list(paths: &[String]) -> Option<String> {
+    Some(encode(&paths.join(","))).filter(|list| list.len() <= MAX_QUERY)
+}
+
+/// Shows stored output without a daemon. The `started` events name the log files, and crash events have their last lines.
+fn from_histories(args: &Args, filter: &Filter, known: Vec<Last>, paths: &[String]) {
+    let owner = args.state.as_ref().and_then(|state| state.metadata().ok()).map(|state| state.uid());
+    let journal_uid =
+        Path::new(JOURNAL).exists().then(|| owner.unwrap_or_else(|| nix::unistd::geteuid().as_raw()));
+    let facts = || known.iter().flat_map(|last| &last.all);
+    let starts = facts().filter(|fact| fact.is(FactKind::Started) && fact.number("pid").is_some());
+    let last_starts: BTreeMap<_, _> = starts.map(|fact| (&fact.path, fact)).collect();
+    let mut writers: HashMap<&str, usize> = HashMap::new();
+    last_starts
+        .values()
+        .filter_map(|fact| fact.word("log_file"))
+        .for_each(|name| *writers.entry(name).or_default() += 1);
+    let selected = last_starts.values().filter(|fact| paths::contains(paths, &fact.path));
+    let stores = selected.map(|fact| {
+        let file = fact.word("log_file").map(|name| StoredFile {
+            name: name.into(),
+            stamp: fact.word("log_stamp").unwrap_or_default().to_owned(),
+            writers: writers[name],
+            ..StoredFile::default()
+        });
+        Store { path: fact.path.clone(), file, journal_uid, opened: u64::MAX, ..Store::default() }
+    });
+    let stores: Vec<Store> = stores.collect();
+    let crashes = facts().filter(|fact| paths::contains(paths, &fact.path));
+    // A failed start stores the same lines in two events, so only one event per generation counts.
+    let by_generation = crashes.map(|fact| fact.last_lines());
+    let by_generation: BTreeMap<_, _> = by_generation
+        .filter_map(|lines| Some(((lines.first()?.path.clone(), lines[0].generation), lines)))
+        .collect();
+    let mut lines: Vec<Line> = by_generation.into_values().flatten().collect();
+    lines.sort_by_key(|line| line.at);
+    let search = Search::new(filter, &stores, lines, || known.into_iter().map(|last| last.all).collect());
+    print(args, filter, search, &mut Printer::new(args.json, paths));
+}
+
+/// Prints the result of a search, or its last lines, followed by its warnings.
+fn print(args: &Args, filter: &Filter, mut search: Search<'_>, printer: &mut Printer) {
+    let Some(most) = args.lines.or((!filter.has_range()).then_some(LINES)) else {
+        let warnings = search.run(|entry| printer.line(&entry.line));
+        printer.flush();
+        return warnings.print(filter.since);
+    };
+    if !filter.is_set() {
+        search.skip_to_last(most);
+    }
+    let (mut last, mut omitted) = (VecDeque::<Entry>::new(), 0u64);
+    let warnings = search.run(|entry| {
+        if last.len() < most {
+            return last.push_back(entry.clone());
+        }
+        omitted += 1;
+        // Swapping reuses the buffers of the oldest entry.
+        if let Some(mut oldest) = last.pop_front() {
+            std::mem::swap(&mut oldest, entry);
+            last.push_back(oldest);
+        }
+    });
+    last.iter().for_each(|entry| printer.line(&entry.line));
+    printer.flush();
+    if omitted > 0 && args.lines.is_none() && filter.is_set() {
+        say(format_args!(
+            "note: showing the last {most} of {} matching lines; use -n for more",
+            omitted + most as u64
+        ));
+    }
+    warnings.print(if omitted > 0 {
+        last.front().map_or(u64::MAX, |first| first.order + 1)
+    } else {
+        filter.since
+    });
+}

@@ -1,0 +1,465 @@
+//! Reconstructs the last known state of trees whose daemon is not running, by replaying their histories.
+
+use std::collections::HashMap;
+use std::path::Path;
+
+use woodward_keeper::Noted;
+
+use super::target;
+use crate::control::client::Client;
+use crate::control::places::{Host, Kept};
+use crate::control::resolve;
+use crate::os::clock;
+use crate::record::condition::{self, Condition, GAVE_UP, Report};
+use crate::record::fact::FactLine;
+use crate::record::kinds::FactKind;
+use crate::record::steady::steady;
+use crate::record::{format, history};
+use crate::report::{Code, Failure};
+pub(crate) use crate::runtime::view::blank;
+use crate::runtime::view::{Held, Kind, Row, State};
+
+/// A tree that has not been seen for this long (in milliseconds) is no longer reported as missing or failed.
+pub const MAX_TREE_AGE: u64 = 7 * 86_400_000;
+
+/// The last known state of one tree.
+#[derive(Clone, Debug)]
+pub struct Last {
+    /// All readable events, oldest first.
+    pub all: Vec<FactLine>,
+    /// The index of the first event of the tree's last run.
+    begin: usize,
+    /// The status rows after the last event.
+    pub rows: Vec<Row>,
+    /// The time of the daemon's last event, in milliseconds since the Unix epoch.
+    pub seen: u64,
+}
+
+/// Builds a status row by replaying events.
+pub(crate) struct Folded {
+    /// The row after the events so far.
+    pub row: Row,
+    /// The incident that the row's reason comes from.
+    incident: u64,
+}
+
+/// Returns all trees that have a readable history.
+///
+/// `elsewhere` means that a socket was given explicitly. The default histories may then belong to another
+/// daemon, so only the history in `state` is used.
+pub fn known(state: Option<&Path>, elsewhere: bool) -> Vec<Last> {
+    if elsewhere && state.is_none() {
+        return Vec::new();
+    }
+    target::host()
+        .kept(state)
+        .into_values()
+        .filter_map(|kept| Some(Last::each(facts(&kept)?, kept.run.as_deref())))
+        .flatten()
+        .collect()
+}
+
+/// Returns the trees that ran lately and are not among `running`. Histories of running trees are not read.
+pub fn not_running(host: &Host, state: Option<&Path>, elsewhere: bool, running: &[String]) -> Vec<Last> {
+    if elsewhere && state.is_none() {
+        return Vec::new();
+    }
+    let is_running = |id: &str| running.iter().any(|tree| format::is_within(tree, id));
+    let kept = host.kept(state).into_iter().filter(|(id, _)| !is_running(id));
+    kept.filter_map(|(_, kept)| Some(Last::each(facts(&kept)?, kept.run.as_deref())))
+        .flatten()
+        .filter(|last| last.rows.first().is_some_and(|root| !is_running(&root.path)))
+        .filter(|last| clock::wall().saturating_sub(last.seen) <= MAX_TREE_AGE)
+        .collect()
+}
+
+/// Returns the rows of those trees that gave up.
+pub fn failed<'a>(trees: impl IntoIterator<Item = &'a Last>) -> Report {
+    let mut failed = Report::default();
+    let reports = trees.into_iter().map(Last::report);
+    reports.filter(|report| report.condition() == Condition::Failed).for_each(|report| failed.extend(report));
+    failed
+}
+
+/// Reads all stored events of a tree, with their times corrected for changes of the clock.
+pub fn facts(kept: &Kept) -> Option<Vec<FactLine>> {
+    history::read_with(kept.history.as_deref(), kept.run.as_deref()).ok().map(steady)
+}
+
+/// Returns the error for a known tree whose daemon is not running, although other daemons are.
+pub fn absent() -> Failure {
+    Failure::new(Code::NoDaemon, "cannot reach its daemon: it is not running").hint("woodward run FILE")
+}
+
+/// Returns the error for a path that is in a history but that no daemon has. Either its daemon is not
+/// running, or the path was removed from the running tree.
+pub fn gone(client: &Client, path: &str) -> Failure {
+    let tree = path.split('/').next().unwrap_or(path);
+    if path != tree && client.locate(tree).is_ok_and(|(_, found)| found == tree) {
+        let message = format!("cannot find {path}: it is no longer part of the running tree");
+        return Failure::new(Code::NoDaemon, message).hint("run `woodward status --all` to list all paths");
+    }
+    absent()
+}
+
+/// Resolves `asked` to one tree and a full path in it.
+pub fn locate<'a>(known: &'a [Last], asked: &str) -> Result<(&'a Last, String), Failure> {
+    let paths = || known.iter().flat_map(|last| last.rows.iter().map(|row| row.path.as_str()));
+    let found = resolve::candidates(asked, paths());
+    match found.as_slice() {
+        [path] => known
+            .iter()
+            .find(|last| last.rows.iter().any(|row| row.path == *path))
+            .map(|last| (last, (*path).to_owned()))
+            .ok_or_else(|| Failure::usage(format!("cannot find {asked}: no such path"))),
+        [] => {
+            let failure = Failure::usage(format!("cannot find {asked}: no such path in the history"));
+            Err(match resolve::nearest(asked, paths()) {
+                Some(path) => failure.hint(format!("did you mean {path}?")),
+                None => failure.hint("woodward status"),
+            })
+        }
+        several => {
+            let several = resolve::listed(several);
+            Err(Failure::usage(format!("{asked} is ambiguous; it matches:{several}"))
+                .hint("use a longer path"))
+        }
+    }
+}
+
+/// Returns whether `pid` belongs to the service `path`, judging by `WOODWARD_PATH` in its environment. A
+/// process that has overwritten its environment is not recognized.
+fn is_marked(pid: i32, path: &str) -> bool {
+    let wanted = format!("WOODWARD_PATH={path}");
+    std::fs::read(format!("/proc/{pid}/environ"))
+        .is_ok_and(|environ| environ.split(|byte| *byte == 0).any(|entry| entry == wanted.as_bytes()))
+}
+
+/// Returns the IDs of the trees that the daemon was last running, in start order.
+fn together(facts: &[FactLine]) -> Vec<String> {
+    // The flag is whether the tree has finished.
+    let mut trees: Vec<(&str, bool)> = Vec::new();
+    for fact in facts {
+        let root = fact.path.split('/').next().unwrap_or_default();
+        let starts = fact.path == root && fact.is(FactKind::Starting);
+        let boots = fact.is(FactKind::DaemonStarted) && !fact.flag("follows");
+        // All trees seen so far belong to an earlier run.
+        if boots || starts && trees.iter().all(|(_, over)| *over) {
+            trees.clear();
+        }
+        if root.is_empty() {
+            continue;
+        }
+        let at = trees.iter().position(|(tree, _)| *tree == root).unwrap_or(trees.len());
+        if at == trees.len() {
+            trees.push((root, false));
+        }
+        trees[at].1 = !starts && (trees[at].1 || fact.path == root && fact.is(FactKind::TreeEnded));
+    }
+    trees.into_iter().map(|(tree, _)| tree.to_owned()).collect()
+}
+
+impl Last {
+    /// Splits a daemon's history by tree. Each tree gets its own events and those about woodward itself. The
+    /// first tree also gets the events of trees from earlier runs.
+    fn each(all: Vec<FactLine>, run: Option<&Path>) -> Vec<Last> {
+        let trees = together(&all);
+        let Some(seen) = all.last().map(|fact| fact.at) else { return Vec::new() };
+        if trees.len() < 2 {
+            return Last::of(all, run).into_iter().collect();
+        }
+        let mut parts = vec![Vec::new(); trees.len()];
+        for fact in all {
+            if fact.path.is_empty() {
+                parts.iter_mut().for_each(|part| part.push(fact.clone()));
+            } else {
+                let whose = trees.iter().position(|tree| format::is_within(&fact.path, tree));
+                parts[whose.unwrap_or(0)].push(fact);
+            }
+        }
+        let last = |part| Some(Last { seen, ..Last::of(part, run)? });
+        parts.into_iter().filter_map(last).collect()
+    }
+
+    /// Builds the last known state from a tree's events, or returns `None` if there are none. `run` is the
+    /// run state directory, where the keeper records the running processes.
+    fn of(all: Vec<FactLine>, run: Option<&Path>) -> Option<Last> {
+        let root = |fact: &FactLine| !fact.path.contains('/');
+        // Each run of a tree begins with the start of its root.
+        let begin = all.iter().rposition(|fact| root(fact) && fact.is(FactKind::Starting)).unwrap_or(0);
+        let seen = all.last()?.at;
+        let mut last = Last { rows: rows(&all[begin..]), all, begin, seen };
+        last.settle(&run.map(woodward_keeper::noted).unwrap_or_default());
+        if let Some(cause) = last.cause_of_failure() {
+            last.rows[0].reason = Some(format!("{GAVE_UP}{cause}"));
+        }
+        Some(last)
+    }
+
+    /// Returns the event that ended the last run of the tree, if its daemon recorded one.
+    pub fn end(&self) -> Option<&FactLine> {
+        let root = &self.rows.first()?.path;
+        self.facts().iter().rfind(|fact| fact.is(FactKind::TreeEnded) && fact.path == *root)
+    }
+
+    fn cause_of_failure(&self) -> Option<String> {
+        let end = self.end()?;
+        let recorded = condition::cause_of_end(end)?;
+        // Earlier releases did not record the cause, so the last failure of a service stands in for it.
+        let is_failure = |fact: &&FactLine| {
+            matches!(fact.kind(), FactKind::Ended | FactKind::StartFailed | FactKind::Sick)
+                && !fact.flag("asked")
+                && self.rows.iter().any(|row| row.path == fact.path && row.kind != Kind::Supervisor)
+        };
+        let inferred = end.word("cause").is_none().then(|| self.facts().iter().rfind(is_failure)).flatten();
+        Some(inferred.map_or(recorded.to_owned(), |fact| format!("{}: {}", fact.path, fact.outcome())))
+    }
+
+    /// Returns the rows with their conditions. These are unknown if the daemon disappeared while the tree ran.
+    pub fn report(&self) -> Report {
+        let report = Report::assess(self.rows.clone(), self.seen);
+        if self.end().is_some() { report } else { report.into_unknown() }
+    }
+
+    /// Corrects the rows for the absence of a daemon: a service with a live process is up, and nothing is
+    /// starting, stopping or waiting.
+    fn settle(&mut self, noted: &[Noted]) {
+        // If two processes have the same name, the first one wins.
+        let noted: HashMap<&str, i32> =
+            noted.iter().rev().map(|noted| (noted.name.as_str(), noted.pid)).collect();
+        for row in self.rows.iter_mut().filter(|row| row.kind != Kind::Supervisor) {
+            let known = noted.get(row.path.as_str()).copied();
+            row.pid = known.or_else(|| row.pid.filter(|pid| is_marked(*pid, &row.path)));
+            row.next = None;
+            match (row.pid, row.state) {
+                (Some(_), _) => row.state = State::Up,
+                (None, State::Up | State::Stopping | State::Starting) => {
+                    row.state = State::Stopped;
+                    row.reason = Some("exited while no daemon was running".to_owned());
+                }
+                (None, State::Backoff | State::Waiting) => row.state = State::Stopped,
+                (None, State::Stopped | State::Done | State::Parked) => {}
+            }
+        }
+        let up: Vec<String> =
+            self.rows.iter().filter(|row| row.pid.is_some()).map(|row| row.path.clone()).collect();
+        for row in self.rows.iter_mut().filter(|row| row.kind == Kind::Supervisor) {
+            row.next = None;
+            if row.state != State::Parked && !up.iter().any(|path| format::is_within(path, &row.path)) {
+                row.state = State::Stopped;
+            }
+        }
+    }
+
+    /// Returns the number of rows whose process is still alive.
+    pub fn living(rows: &[Row]) -> usize {
+        rows.iter().filter(|row| row.pid.is_some()).count()
+    }
+
+    /// Returns the events of the last run, oldest first.
+    pub fn facts(&self) -> &[FactLine] {
+        &self.all[self.begin..]
+    }
+}
+
+/// Replays events into status rows. Each supervisor precedes its children, and siblings are in order of first
+/// appearance.
+pub fn rows(facts: &[FactLine]) -> Vec<Row> {
+    let mut order: Vec<&str> = Vec::new();
+    let mut folded: HashMap<&str, Folded> = HashMap::new();
+    for fact in facts.iter().filter(|fact| !fact.path.is_empty()) {
+        let row = folded.entry(&fact.path).or_insert_with(|| {
+            order.push(&fact.path);
+            Folded::new(&fact.path)
+        });
+        row.fold(fact);
+    }
+    let mut rows: HashMap<&str, Row> = folded.into_iter().map(|(path, folded)| (path, folded.row)).collect();
+    let mut children: HashMap<&str, Vec<&str>> = HashMap::new();
+    let mut tops = Vec::new();
+    for path in order {
+        match format::parent(path).filter(|parent| rows.contains_key(parent)) {
+            Some(parent) => children.entry(parent).or_default().push(path),
+            None => tops.push(path),
+        }
+    }
+    let mut sorted = Vec::with_capacity(rows.len());
+    let mut stack: Vec<&str> = tops.into_iter().rev().collect();
+    while let Some(path) = stack.pop() {
+        let below = children.remove(path);
+        if let Some(mut row) = rows.remove(path) {
+            if below.is_some() {
+                row.kind = Kind::Supervisor;
+            }
+            sorted.push(row);
+        }
+        stack.extend(below.into_iter().flatten().rev());
+    }
+    sorted
+}
+
+impl Folded {
+    /// Creates a blank row.
+    pub fn new(path: &str) -> Folded {
+        Folded { row: blank(path), incident: 0 }
+    }
+
+    /// Updates the row with an event. The reasons match those that a running daemon shows.
+    pub fn fold(&mut self, fact: &FactLine) {
+        let row = &mut self.row;
+        row.generation = row.generation.max(fact.generation);
+        let by = |did: &str| format!("{did} {}", fact.by_whom());
+        let state = match fact.kind() {
+            FactKind::Starting => State::Starting,
+            FactKind::Started => {
+                row.pid = fact.number("pid").and_then(|pid| i32::try_from(pid).ok());
+                return;
+            }
+            FactKind::Ready => State::Up,
+            FactKind::Done | FactKind::Declined => State::Done,
+            FactKind::Ended | FactKind::StartFailed | FactKind::StoppedByHand => State::Stopped,
+            FactKind::Asked | FactKind::Stopping => State::Stopping,
+            FactKind::Backoff => State::Backoff,
+            FactKind::Parked => State::Parked,
+            FactKind::Restart | FactKind::DraggedAlong => {
+                row.restarts += 1;
+                // A restart that counts toward the limit follows an exit, which has already set the reason.
+                let reason = match fact.word("with") {
+                    Some(with) => Some(format!("restarted with {}", format::leaf(with))),
+                    None => (fact.number("count") == Some(0)).then(|| by("restarted")),
+                };
+                if let Some(reason) = reason {
+                    (row.reason, self.incident) = (Some(reason), fact.incident);
+                }
+                return;
+            }
+            FactKind::BackgroundKilled => {
+                row.reason = Some("went into the background and was killed".to_owned());
+                return;
+            }
+            FactKind::Held => {
+                let word = |name: &str| fact.word(name).map(str::to_owned);
+                let by = word("by").unwrap_or_default();
+                row.held = Some(Held { by, text: word("text"), until: until(fact) });
+                return;
+            }
+            FactKind::Released => {
+                row.held = None;
+                return;
+            }
+            _ => return,
+        };
+        row.state = state;
+        row.since = format::rfc3339(fact.at);
+        if !matches!(state, State::Up | State::Starting | State::Stopping) {
+            row.pid = None;
+        }
+        let how = || Some(fact.end().unwrap_or(&fact.text).to_owned());
+        let reason = match fact.kind() {
+            FactKind::StoppedByHand => Some(by("stopped")),
+            // The exit was requested, and the reason already names the requester.
+            FactKind::Ended if fact.flag("asked") && self.incident == fact.incident => None,
+            FactKind::Ended => match (fact.number("exit_signal"), fact.word("exit")) {
+                (Some(_), Some(signal)) if !fact.flag("asked") => Some(format!("killed by {signal}")),
+                _ => how(),
+            },
+            FactKind::StartFailed => how(),
+            _ => None,
+        };
+        if reason.is_some() {
+            (row.reason, self.incident) = (reason, fact.incident);
+        }
+        row.next = until(fact);
+    }
+}
+
+fn until(fact: &FactLine) -> Option<String> {
+    fact.number("until").map(format::rfc3339)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_run_is_folded_into_rows() {
+        let mut at = 0;
+        let mut fact = |path: &str, generation, kind: &str, text: &str| {
+            at += 1000;
+            FactLine::note(at, 1, path, generation, kind, text.to_owned())
+        };
+        let facts = vec![
+            fact("t", 1, "starting", ""),
+            fact("t/old", 2, "starting", ""),
+            fact("t", 3, "starting", ""),
+            fact("t/a", 4, "starting", ""),
+            fact("t/g", 5, "starting", ""),
+            fact("t/a", 4, "ready", "ready"),
+            fact("t/g/b", 6, "starting", ""),
+            fact("t/g/b", 6, "ended", "ended: exit 1"),
+            fact("t/g/b", 6, "restart", "one_for_one: restart 1"),
+        ];
+        let last = Last::of(facts, None).unwrap();
+        let seen: Vec<_> = last.rows.iter().map(|row| (row.path.as_str(), row.kind, row.state)).collect();
+        assert_eq!(
+            seen,
+            [
+                ("t", Kind::Supervisor, State::Stopped),
+                ("t/a", Kind::Service, State::Stopped),
+                ("t/g", Kind::Supervisor, State::Stopped),
+                ("t/g/b", Kind::Service, State::Stopped),
+            ]
+        );
+        let reasons: Vec<_> = last.rows.iter().map(|row| row.reason.as_deref()).collect();
+        assert_eq!(reasons, [None, Some("exited while no daemon was running"), None, Some("exit 1")]);
+        assert_eq!(last.rows[3].restarts, 1);
+        assert_eq!(last.seen, 9000);
+    }
+
+    #[test]
+    fn each_tree_of_a_daemon_is_known_as_a_whole() {
+        let fact = |at, path: &str, kind: &str| FactLine::note(at, 1, path, 1, kind, String::new());
+        let of = |facts: &[FactLine]| {
+            let all = Last::each(facts.to_vec(), None).into_iter();
+            let paths = |last: Last| last.rows.into_iter().map(|row| row.path).collect::<Vec<_>>().join(" ");
+            all.map(|last| (last.seen, paths(last))).collect::<Vec<_>>()
+        };
+        let mut facts = vec![
+            fact(1, "", "daemon_started"),
+            fact(2, "old", "starting"),
+            fact(3, "old", "tree_ended"),
+            fact(4, "a", "starting"),
+            fact(5, "a/x", "starting"),
+            fact(6, "b", "starting"),
+            fact(7, "b/y", "starting"),
+        ];
+        assert_eq!(of(&facts), [(7, "a a/x".to_owned()), (7, "b b/y".to_owned())]);
+        // Restarting one tree does not affect the other.
+        facts.extend([fact(8, "b", "tree_ended"), fact(9, "b", "starting")]);
+        assert_eq!(of(&facts), [(9, "a a/x".to_owned()), (9, "b".to_owned())]);
+        // After a power failure, only one of the trees came back.
+        facts.extend([fact(10, "", "daemon_started"), fact(11, "b", "starting")]);
+        assert_eq!(of(&facts), [(11, "b".to_owned())]);
+    }
+
+    #[test]
+    fn a_tree_that_does_not_run_waits_for_nothing() {
+        let fact =
+            |at, path: &str, kind: &str| FactLine::note(at, 1, path, 1, kind, "ended: exit 1".to_owned());
+        let facts = vec![
+            fact(1, "t", "starting"),
+            fact(2, "t/a", "ended"),
+            fact(3, "t/a", "backoff").with("until", 9),
+            fact(4, "t/b", "parked").with("until", 9),
+            fact(5, "t", "ended"),
+        ];
+        let last = Last::of(facts, None).unwrap();
+        let seen: Vec<_> = last.rows.iter().map(|row| (row.state, row.next.as_deref())).collect();
+        assert_eq!(seen, [(State::Stopped, None), (State::Stopped, None), (State::Parked, None)]);
+    }
+
+    #[test]
+    fn a_pid_of_somebody_else_is_not_ours() {
+        assert!(!is_marked(std::process::id().cast_signed(), "t/a"));
+    }
+}

@@ -1,0 +1,9 @@
+//! Searches the stored output of services: log files, rotated files and the journal. [`search`] merges the sources.
+
+pub mod files;
+pub mod filter;
+pub mod journal;
+pub mod program;
+pub mod rotated;
+pub mod search;
+pub mod warnings;

@@ -1,0 +1,290 @@
+//! The TLS client, based on `rustls` with `ring`. It needs no system library such as OpenSSL, and supports
+//! TLS 1.2 and newer. Without the feature `tls`, only plain HTTP is available.
+
+#[cfg(feature = "tls")]
+use std::path::Path;
+use std::path::PathBuf;
+
+/// The paths of the certificate files, all in PEM format.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Files {
+    /// The CA certificates to trust, or `None` for the system's CAs.
+    pub ca: Option<PathBuf>,
+    /// The client certificate, followed by its chain. Requires `key`.
+    pub certificate: Option<PathBuf>,
+    /// The private key of the client certificate.
+    pub key: Option<PathBuf>,
+}
+
+impl Files {
+    /// Returns all paths that are read, including those of the system's CAs if they are used.
+    pub(crate) fn all(&self) -> Vec<PathBuf> {
+        let named = [&self.ca, &self.certificate, &self.key].into_iter().flatten().cloned();
+        #[cfg(feature = "tls")]
+        let named = {
+            let system = self.ca.is_none().then(openssl_probe::probe).into_iter();
+            named.chain(system.flat_map(|system| system.cert_file.into_iter().chain(system.cert_dir)))
+        };
+        named.collect()
+    }
+}
+
+/// The reason why TLS cannot be set up.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TlsError {
+    /// A file is missing, is not PEM, or has no usable contents.
+    #[error("cannot use {}: {why}", file.display())]
+    File {
+        /// The path of the file.
+        file: PathBuf,
+        /// What is wrong with the file.
+        why: String,
+    },
+    /// Only one of the certificate and its key is set.
+    #[error("cannot use a client certificate: both a certificate and a key are needed, but only one is set")]
+    Half,
+    /// No CA is configured, and the system has none.
+    #[error("cannot find any CA certificates: install the package ca-certificates, or set SSL_CERT_FILE")]
+    Nobody,
+    /// The program was built without TLS support.
+    #[cfg(not(feature = "tls"))]
+    #[error("cannot use https: this woodward was built without the feature tls")]
+    LeftOut,
+}
+
+#[cfg(feature = "tls")]
+pub(crate) mod real {
+    use std::io;
+    use std::sync::Arc;
+
+    use tokio::net::TcpStream;
+    use tokio_rustls::TlsConnector;
+    use tokio_rustls::client::TlsStream;
+    use tokio_rustls::rustls::client::danger::{
+        HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
+    };
+    use tokio_rustls::rustls::client::{WebPkiServerVerifier, verify_server_name};
+    use tokio_rustls::rustls::crypto::ring;
+    use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
+    use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+    use tokio_rustls::rustls::server::ParsedCertificate;
+    use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
+    use tokio_rustls::rustls::{
+        CertificateError, ClientConfig, DigitallySignedStruct, Error, InconsistentKeys, RootCertStore,
+        SignatureScheme,
+    };
+
+    use super::{Files, Path, TlsError};
+    use crate::settings;
+    use crate::values::encoding;
+
+    /// A TLS client configuration: the trusted CAs and the client certificate. Cheap to clone.
+    #[derive(Clone)]
+    pub struct Tls(TlsConnector);
+
+    impl std::fmt::Debug for Tls {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.write_str("Tls")
+        }
+    }
+
+    impl Tls {
+        /// Loads the configuration from `files`.
+        pub fn open(files: &Files) -> Result<Tls, TlsError> {
+            let mut roots = RootCertStore::empty();
+            let mut own = Vec::new();
+            match &files.ca {
+                Some(ca) => {
+                    for certificate in certificates(ca)? {
+                        own.push(certificate.clone());
+                        roots.add(certificate).map_err(|error| unusable(ca, error))?;
+                    }
+                }
+                None => {
+                    // This crate knows where each distribution keeps its CAs, and honors SSL_CERT_FILE and
+                    // SSL_CERT_DIR.
+                    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+                }
+            }
+            let provider = Arc::new(ring::default_provider());
+            let usual = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone());
+            let usual = usual.build().map_err(|_| TlsError::Nobody)?;
+            let config = ClientConfig::builder_with_provider(provider.clone())
+                .with_safe_default_protocol_versions()
+                .map_err(|error| unusable(Path::new("ring"), error))?
+                .dangerous()
+                .with_custom_certificate_verifier(Arc::new(Verifier { usual, own }));
+            let config = match (&files.certificate, &files.key) {
+                (Some(certificate), Some(key)) => {
+                    let shown = certificates(certificate)?;
+                    let secret = provider.key_provider.load_private_key(private_key(key)?);
+                    let pair = CertifiedKey::new(shown, secret.map_err(|error| unusable(key, error))?);
+                    // Only a definite mismatch is an error. A version 1 certificate, which `openssl x509`
+                    // creates if there are no extensions, cannot be compared with its key, but etcd accepts
+                    // it.
+                    if let Err(Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) = pair.keys_match() {
+                        return Err(unusable(key, format!("it is not the key of {}", certificate.display())));
+                    }
+                    config.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(pair)))
+                }
+                (None, None) => config.with_no_client_auth(),
+                _ => return Err(TlsError::Half),
+            };
+            Ok(Tls(TlsConnector::from(Arc::new(config))))
+        }
+
+        /// Performs the TLS handshake. The server's certificate must be valid for `host`, a name or an IP
+        /// address.
+        pub async fn connect(&self, host: &str, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+            let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+            self.0.connect(name, stream).await
+        }
+    }
+
+    /// Verifies server certificates as usual, but also accepts a server certificate that is itself one of the
+    /// configured CAs.
+    ///
+    /// Some sites create one self-signed certificate for a server and trust only that one, and
+    /// `openssl req -x509` marks it as a CA.
+    #[derive(Debug)]
+    struct Verifier {
+        usual: Arc<WebPkiServerVerifier>,
+        own: Vec<CertificateDer<'static>>,
+    }
+
+    impl ServerCertVerifier for Verifier {
+        fn verify_server_cert(
+            &self,
+            shown: &CertificateDer<'_>,
+            behind: &[CertificateDer<'_>],
+            name: &ServerName<'_>,
+            ocsp: &[u8],
+            now: UnixTime,
+        ) -> Result<ServerCertVerified, Error> {
+            match self.usual.verify_server_cert(shown, behind, name, ocsp, now) {
+                // The validity period has already been checked when this error is returned.
+                Err(Error::InvalidCertificate(CertificateError::Other(why)))
+                    if why.to_string() == "CaUsedAsEndEntity" && self.own.iter().any(|own| own == shown) =>
+                {
+                    verify_server_name(&ParsedCertificate::try_from(shown)?, name)?;
+                    Ok(ServerCertVerified::assertion())
+                }
+                other => other,
+            }
+        }
+
+        fn verify_tls12_signature(
+            &self,
+            message: &[u8],
+            shown: &CertificateDer<'_>,
+            signed: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            self.usual.verify_tls12_signature(message, shown, signed)
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            shown: &CertificateDer<'_>,
+            signed: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            self.usual.verify_tls13_signature(message, shown, signed)
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            self.usual.supported_verify_schemes()
+        }
+    }
+
+    fn unusable(file: &Path, error: impl std::fmt::Display) -> TlsError {
+        TlsError::File { file: file.to_owned(), why: error.to_string() }
+    }
+
+    fn no_pem(file: &Path, error: pem::Error) -> TlsError {
+        match error {
+            // The message of this error is an unreadable list of bytes.
+            pem::Error::MissingSectionEnd { .. } => unusable(file, "the file is truncated"),
+            error => unusable(file, error),
+        }
+    }
+
+    /// Reads a file and normalizes its encoding and line endings. A file that is not text is returned
+    /// unchanged.
+    fn read(file: &Path) -> Result<Vec<u8>, TlsError> {
+        let bytes = settings::file::read(file).map_err(|error| unusable(file, error))?;
+        Ok(encoding::decode(&bytes).map_or(bytes, String::into_bytes))
+    }
+
+    /// Reads all certificates in a PEM file.
+    pub(crate) fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+        let all: Vec<_> = CertificateDer::pem_slice_iter(&read(file)?)
+            .collect::<Result<_, _>>()
+            .map_err(|error| no_pem(file, error))?;
+        if all.is_empty() { Err(unusable(file, "it contains no certificate")) } else { Ok(all) }
+    }
+
+    /// Reads the private key in a PEM file.
+    pub(crate) fn private_key(file: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
+        let text = read(file)?;
+        PrivateKeyDer::from_pem_slice(&text).map_err(|error| {
+            match String::from_utf8_lossy(&text).contains("ENCRYPTED") {
+                true => {
+                    unusable(file, "the key is encrypted; remove its password with `openssl pkey -in FILE`")
+                }
+                false => no_pem(file, error),
+            }
+        })
+    }
+}
+
+#[cfg(not(feature = "tls"))]
+mod real {
+    use std::convert::Infallible;
+    use std::io;
+
+    use tokio::net::TcpStream;
+
+    use super::{Files, TlsError};
+
+    /// A placeholder for builds without TLS support. It cannot be constructed.
+    #[derive(Clone, Debug)]
+    pub struct Tls(Infallible);
+
+    impl Tls {
+        /// Always fails, because TLS support is not built in.
+        pub fn open(_: &Files) -> Result<Tls, TlsError> {
+            Err(TlsError::LeftOut)
+        }
+
+        /// Cannot be called, because no `Tls` value exists.
+        pub async fn connect(&self, _: &str, _: TcpStream) -> io::Result<TcpStream> {
+            match self.0 {}
+        }
+    }
+}
+
+pub use real::Tls;
+
+#[cfg(all(test, feature = "tls"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_that_are_no_certificates_are_said_with_their_name() {
+        let dir = tempfile::tempdir().expect("a directory can be made");
+        let empty = dir.path().join("empty.pem");
+        std::fs::write(&empty, "").expect("a file can be written");
+        let gone = dir.path().join("gone.pem");
+        let half = dir.path().join("half.pem");
+        std::fs::write(&half, "-----BEGIN CERTIFICATE-----\nMIIB\n").expect("a file can be written");
+        let message = Tls::open(&Files { ca: Some(half), ..Files::default() }).expect_err("it is refused");
+        assert!(message.to_string().ends_with("/half.pem: the file is truncated"), "{message}");
+        for (files, file) in [
+            (Files { ca: Some(gone.clone()), ..Files::default() }, &gone),
+            (Files { ca: Some(empty.clone()), ..Files::default() }, &empty),
+        ] {
+            let message = Tls::open(&files).expect_err("it is refused").to_string();
+            assert!(message.starts_with(&format!("cannot use {}: ", file.display())), "{message}");
+        }
+    }
+}

@@ -1,0 +1,330 @@
+//! `woodward cluster status`: one page that shows which nodes are alive, and where each group runs, since
+//! when and why.
+
+use super::style::{Colour, Style, WIDTH, blanks, width, wrap};
+use crate::control::cluster::condition::{ClusterReport, is_retired};
+use crate::control::cluster::sheet::{self, Away, Node, Part, Seen, Sheet, Word};
+use crate::record::condition::Condition;
+use crate::store::etcd::{is_full, is_locked};
+use crate::values::durations::{lasted, tenths};
+
+/// The layout of a row: the start of the second column, the end of the third, and the start of the last.
+const SECOND: usize = 18;
+const THIRD: usize = 45;
+const LAST: usize = 48;
+
+/// Renders the status page. Every line ends with a newline and fits in 80 columns.
+pub fn page(report: &ClusterReport, style: Style) -> String {
+    let sheet = &report.sheet;
+    let mut out = head(report, style);
+    let heading = |first: &str, second: &str, third: &str, last: &str| {
+        let left = format!("{first}{}{second}", blanks(SECOND.saturating_sub(width(first))));
+        let gap = THIRD.saturating_sub(width(&left) + width(third));
+        style.paint(Colour::Dim, format!("{left}{}{third}   {last}", blanks(gap)).trim_end()) + "\n"
+    };
+    out.push_str(&heading("node", "", "last heartbeat", "groups"));
+    for node in &sheet.nodes {
+        out.push_str(&node_line(sheet, node, style));
+    }
+    out.push_str(&faulty_agents(sheet, style));
+    if !sheet.store.is_empty() {
+        out.push_str(&heading("etcd", "", "", ""));
+        sheet.store.iter().for_each(|member| out.push_str(&member_line(member, style)));
+    }
+    out.push_str(&heading("group", "node", "for", "why"));
+    for part in &sheet.groups {
+        out.push_str(&group_lines(report, part, style));
+    }
+    if sheet.groups.is_empty() {
+        out.push_str("no tree has a [failover] table\n");
+    }
+    out.push_str(&footer(sheet));
+    style.text(&out)
+}
+
+/// Renders the summary, which begins like `cluster woodward on gas01: degraded, 2 of 3 groups up`.
+fn head(report: &ClusterReport, style: Style) -> String {
+    let sheet = &report.sheet;
+    let is_unwell = |part: &Part| sheet.is_up(part) && report.verdict(part).condition != Condition::Healthy;
+    let up = sheet.groups.iter().filter(|part| sheet.is_up(part)).count();
+    let all = sheet.groups.iter().filter(|part| !is_retired(sheet, part)).count();
+    let count = format!("{up} of {all} group{} up", if all == 1 { "" } else { "s" });
+    let dead = sheet.nodes.iter().any(|node| matches!(node.state, Seen::Silent | Seen::Fenced));
+    let (word, colour) = match () {
+        () if sheet.engine.is_some() && sheet.term.is_none() => ("no quorum", Colour::BoldRed),
+        () if sheet.term.is_none() => (trouble(sheet).unwrap_or("this node has no lease"), Colour::BoldRed),
+        () if sheet.pause.is_some() => ("paused", Colour::Cyan),
+        () if sheet.maintenance.is_some() => ("maintenance", Colour::Cyan),
+        () if up < all || sheet.groups.iter().any(is_unwell) => ("degraded", Colour::Yellow),
+        () if dead => ("running with nodes down", Colour::Yellow),
+        () => ("running", Colour::Green),
+    };
+    let mut out =
+        format!("cluster {} on {}: {}, {count}\n", sheet.cluster, sheet.node, style.paint(colour, word));
+    let mut say = |text: &str| {
+        wrap(text, WIDTH).iter().for_each(|line| out.push_str(&format!("{line}\n")));
+    };
+    if let Some(word) = &sheet.maintenance {
+        let nothing = "automatic starts, moves and takeovers are suspended";
+        say(&match sheet.pause {
+            Some(left) => format!(
+                "paused by {} for {} more: services keep running without etcd, and {nothing}",
+                requester(word),
+                lasted(left)
+            ),
+            None => format!("maintenance by {}: {nothing}", requester(word)),
+        });
+    }
+    if !sheet.differ.is_empty() {
+        say(&format!("settings differ between nodes: {}", sheet.differ.join(", ")));
+    }
+    match sheet.term {
+        _ if sheet.engine.is_some() => {
+            out.push_str("Pacemaker decides where groups run; see crm_mon -A for details\n")
+        }
+        Some(term) => out.push_str(&format!(
+            "lease: {} left unless a heartbeat renews it (term {})\n",
+            tenths(term.left),
+            term.number
+        )),
+        None => {
+            let text = format!("lease: none; {}", remedy(sheet));
+            wrap(&text, WIDTH).iter().for_each(|line| out.push_str(&format!("{line}\n")));
+        }
+    }
+    out.push('\n');
+    out
+}
+
+/// Returns a short reason why this node has no lease, or `None` if the reason is unknown.
+fn trouble(sheet: &Sheet) -> Option<&'static str> {
+    let faults: Vec<&str> = sheet.store.iter().filter_map(|member| member.fault.as_deref()).collect();
+    Some(match sheet.absence? {
+        Away::NoStore | Away::Joins if faults.iter().any(|fault| is_full(fault)) => "etcd is full",
+        Away::NoStore | Away::Joins if is_locked_out(sheet) => "etcd refuses this node",
+        Away::NoStore | Away::Joins if !faults.is_empty() && faults.len() * 2 >= sheet.store.len() => {
+            "no quorum"
+        }
+        Away::NoStore => "etcd does not respond",
+        Away::StoreOlder => "etcd has lost data",
+        Away::StoreReplaced => "etcd was replaced",
+        Away::NameTaken => "another machine has this name",
+        Away::Joins => return None,
+        Away::Left => "this node has left",
+    })
+}
+
+/// Returns whether an etcd member rejects this node's login or permissions.
+fn is_locked_out(sheet: &Sheet) -> bool {
+    sheet.store.iter().filter_map(|member| member.fault.as_deref()).any(is_locked)
+}
+
+/// Returns what has to happen before this node gets a lease.
+fn remedy(sheet: &Sheet) -> String {
+    let confirm = "if that was done on purpose, run `woodward cluster confirm --etcd` on one node";
+    match sheet.absence {
+        Some(Away::StoreOlder) => format!("etcd was restored or emptied; {confirm}"),
+        Some(Away::StoreReplaced) => format!("etcd was restored or moved; {confirm}"),
+        Some(Away::NameTaken) => {
+            format!(
+                "another machine is already running as {}: set a unique `node` on this host",
+                sheet.node
+            )
+        }
+        Some(Away::Left) => "woodward is being stopped".to_owned(),
+        Some(Away::NoStore | Away::Joins) if is_locked_out(sheet) => {
+            "this node joins as soon as etcd accepts its login: fix the user in etcd, or fix the login settings and run `woodward upgrade`"
+                .to_owned()
+        }
+        Some(Away::Joins) if sheet.store.iter().all(|member| member.fault.is_none()) => {
+            "this node joins automatically as soon as its previous lease has expired".to_owned()
+        }
+        Some(Away::NoStore | Away::Joins) | None => "this node joins as soon as etcd responds".to_owned(),
+    }
+}
+
+/// Renders a warning for each fence agent that failed its last check.
+fn faulty_agents(sheet: &Sheet, style: Style) -> String {
+    let mut out = String::new();
+    for look in &sheet.agents {
+        let Some(fault) = &look.fault else { continue };
+        let text = format!("fence agent {} failed its check for {}: {fault}", look.agent, look.node);
+        for (n, line) in wrap(&text, WIDTH - 2).iter().enumerate() {
+            let front =
+                if n == 0 { format!("{} ", style.paint(Colour::BoldRed, "!")) } else { "  ".to_owned() };
+            out.push_str(&format!("{front}{line}\n"));
+        }
+    }
+    out
+}
+
+fn node_line(sheet: &Sheet, node: &Node, style: Style) -> String {
+    let own = node.name == sheet.node;
+    let (mark, colour, state) = match node.state {
+        Seen::Alive if node.drained.is_some() => ("-", Colour::Dim, String::new()),
+        Seen::Alive => (dot(style), Colour::Green, String::new()),
+        Seen::Silent => ("!", Colour::BoldRed, "silent".to_owned()),
+        Seen::Fenced => {
+            let state = match node.power.as_deref() {
+                Some("off") => "dead, power off",
+                Some("failed") => "dead, not fenced",
+                Some(_) => "dead, being fenced",
+                None => "dead",
+            };
+            ("!", Colour::BoldRed, state.to_owned())
+        }
+        Seen::Absent if own && sheet.absence == Some(Away::NameTaken) => {
+            ("!", Colour::BoldRed, "another machine".to_owned())
+        }
+        Seen::Absent => ("-", Colour::Dim, "absent".to_owned()),
+    };
+    let drained = node.drained.as_ref().map(|word| format!("drained by {}", requester(word)));
+    let beat = match (own, node.silent) {
+        (true, _) if node.state == Seen::Alive => "here".to_owned(),
+        (_, Some(ms)) => format!("{} ago", tenths(ms)),
+        _ => "-".to_owned(),
+    };
+    let mut has = vec![node.groups.join(", ")];
+    if node.groups.is_empty() {
+        has = vec!["none".to_owned()];
+    }
+    has.extend(drained);
+    row(style.paint(colour, mark), [&node.name, &state, &beat, &has.join("; ")])
+}
+
+fn member_line(member: &sheet::Member, style: Style) -> String {
+    let (mark, colour) = match member.fault {
+        None => (dot(style), Colour::Green),
+        Some(_) => ("!", Colour::BoldRed),
+    };
+    let says = match (&member.fault, member.leads) {
+        (Some(fault), _) => format!(": {fault}"),
+        (None, true) => ", leader".to_owned(),
+        (None, false) => String::new(),
+    };
+    let lines = wrap(&format!("{}{says}", member.member), WIDTH - 2);
+    let mut out = String::new();
+    for (n, line) in lines.iter().enumerate() {
+        let front = if n == 0 { format!("{} ", style.paint(colour, mark)) } else { "  ".to_owned() };
+        out.push_str(&format!("{front}{line}\n"));
+    }
+    out
+}
+
+fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
+    let (sheet, verdict) = (&report.sheet, report.verdict(part));
+    let phase = part.phase.as_deref();
+    let trouble = not_at_work(sheet, part);
+    let mark = match verdict.condition {
+        Condition::Healthy => dot(style),
+        Condition::Starting => "~",
+        Condition::Stopped => "-",
+        Condition::Degraded | Condition::Failed | Condition::Unknown => "!",
+    };
+    let colour = super::page::colour(verdict.condition);
+    let mut why: Vec<String> = Vec::new();
+    match phase {
+        Some("active") | None => {}
+        Some(phase) => why.push(phase.to_owned()),
+    }
+    why.extend(trouble);
+    why.push(if is_retired(sheet, part) { "no node has its tree file".to_owned() } else { part.why.clone() });
+    if let Some(wish) = &part.wish {
+        let to = wish.to.as_deref().unwrap_or("another node");
+        why.push(format!("move to {to} requested by {}", requester(&wish.by)));
+    }
+    if let Some(probe) = &part.probe {
+        why.push(match (probe.able, &probe.why) {
+            (None, _) => format!("checking whether {} can run it before failback", probe.node),
+            (Some(true), _) => format!("{} can run it", probe.node),
+            (Some(false), why) => {
+                format!("{} cannot run it: {}", probe.node, why.as_deref().unwrap_or("no reason given"))
+            }
+        });
+    }
+    let time = match part.since {
+        0 => "-".to_owned(),
+        since => lasted(sheet.at.saturating_sub(since)),
+    };
+    let node = part.node.as_deref().unwrap_or("-");
+    let mut out = row(style.paint(colour, mark), [&part.group, node, &time, &why.join("; ")]);
+    if sheet.is_up(part) && verdict.condition != Condition::Healthy {
+        let count = verdict.services.map(|count| format!(", {count}")).unwrap_or_default();
+        let text = format!("{}{count}: {}", verdict.condition.name(), verdict.reason);
+        wrap(&text, WIDTH - 4).iter().for_each(|line| out.push_str(&format!("    {line}\n")));
+    }
+    if !part.differ.is_empty() {
+        let text = format!("its tree file differs on {}", part.differ.join(", "));
+        wrap(&text, WIDTH - 4).iter().for_each(|line| out.push_str(&format!("    {line}\n")));
+    }
+    for candidate in &part.candidates {
+        let Some(avoided) = &candidate.avoided else { continue };
+        let text = format!("will not retry {} for {}: {}", candidate.node, lasted(avoided.left), avoided.why);
+        for line in wrap(&text, WIDTH - 4) {
+            out.push_str(&format!("    {line}\n"));
+        }
+    }
+    out
+}
+
+/// Returns a clause that explains why a group is not running although it has a node, or `None` if it is
+/// running as far as this node knows.
+pub fn not_at_work(sheet: &Sheet, part: &Part) -> Option<String> {
+    let name = part.node.as_deref()?;
+    if let Some(waits) = &part.waits {
+        return Some(format!("{waits}; power off {name}, then run woodward cluster confirm {name}"));
+    }
+    let node = sheet.node(name)?;
+    match node.state {
+        _ if name == sheet.node && sheet.term.is_none() => Some(format!("{name} has no lease")),
+        Seen::Silent if sheet.term.is_none() => Some(format!("this node sees no heartbeats from {name}")),
+        Seen::Silent if sheet.pause.is_some() => {
+            Some(format!("{name} sends no heartbeats but may still be running it"))
+        }
+        Seen::Silent | Seen::Fenced => Some("its node is dead".to_owned()),
+        Seen::Alive | Seen::Absent => None,
+    }
+}
+
+/// Renders one table row. The last column wraps onto further lines.
+fn row(mark: String, [first, second, third, last]: [&str; 4]) -> String {
+    let left = format!("{first}{}{second}", blanks(SECOND.saturating_sub(2 + width(first)).max(1)));
+    let gap = THIRD.saturating_sub(2 + width(&left) + width(third)).max(1);
+    let front = format!("{left}{}{third}   ", blanks(gap));
+    // If long names reach into the last column, its text begins on the next line.
+    let below = 2 + width(&front) > LAST;
+    let lines = wrap(last, WIDTH - LAST);
+    let beside = if below { "" } else { lines.first().map_or("", String::as_str) };
+    let mut out = format!("{mark} {front}{beside}").trim_end().to_owned() + "\n";
+    for line in lines.iter().skip(usize::from(!below)) {
+        out.push_str(&format!("{}{line}\n", blanks(LAST)));
+    }
+    out
+}
+
+fn footer(sheet: &Sheet) -> String {
+    let mut hints = Vec::new();
+    let groups = || sheet.groups.iter().filter(|part| !is_retired(sheet, part));
+    if let Some(part) = groups().find(|part| !sheet.is_up(part)).or(groups().next()) {
+        hints.push(format!("why: woodward cluster why {}", part.group));
+    }
+    if let Some(node) = sheet.nodes.iter().find(|node| !node.groups.is_empty()) {
+        hints.push(format!("preview a failure: woodward cluster what-if kill {}", node.name));
+    }
+    if hints.is_empty() { String::new() } else { format!("\n{}\n", hints.join("\n")) }
+}
+
+/// Formats who made a request and why, like `ana: "mirror is being moved"`.
+fn requester(word: &Word) -> String {
+    match &word.text {
+        Some(text) => format!("{}: \"{text}\"", word.by),
+        None => word.by.clone(),
+    }
+}
+
+fn dot(style: Style) -> &'static str {
+    if style.unicode { "●" } else { "*" }
+}
+
+#[cfg(test)]
+mod tests;

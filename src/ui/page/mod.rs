@@ -1,0 +1,511 @@
+//! Formats the status page, which has one row per child. Children that are not healthy are always listed.
+//!
+//! The columns are the tree with marks and IDs (0-29), `pid` (right-aligned to 35), `for` (to 43), `restarts`
+//! (to 53) and the reason (55-79). Text that is too long for its column continues on the next line, so it
+//! never exceeds the page width. A wide terminal widens the reason column. In a narrow one the columns move
+//! left, and a reason that does not fit goes below its row.
+
+use std::collections::HashMap;
+use std::io::IsTerminal;
+
+use super::style::{Colour, Style, WIDTH, blanks, width, wrap};
+use crate::record::condition::{Condition, Conditions, Count, STOPPED_BY, Status};
+use crate::record::format::{self, is_within, leaf, span};
+use crate::runtime::view::{Held, Kind, Row, State};
+use crate::values::durations::{lasted, remaining};
+
+/// The position at which the `pid` column ends.
+const PID: usize = 35;
+/// The width of the `for` column.
+const FOR: usize = 8;
+/// The width of the `restarts` column.
+const RESTARTS: usize = 10;
+/// The distance from the end of the `pid` column to the start of the reason.
+const TO_REASON: usize = FOR + RESTARTS + 2;
+/// The position at which the strategy of a supervisor starts.
+const STRATEGY: usize = 17;
+/// Under a supervisor with more children than this, the healthy ones are summarized in one line.
+const MAX_CHILDREN_SHOWN: usize = 8;
+
+/// The input for formatting a status page.
+#[derive(Clone, Copy, Debug)]
+pub struct Page<'a> {
+    /// The rows of whole trees or of one subtree. Each supervisor precedes its children.
+    pub rows: &'a [Row],
+    /// The conditions of those rows.
+    pub conditions: &'a Conditions,
+    /// The host name, or empty to omit it.
+    pub host: &'a str,
+    /// The text at the end of the heading, after the uptime: the daemon's version, or when it was last seen.
+    pub daemon: &'a str,
+    /// If no daemon is running, the number of processes that are still alive. The rows are then the last
+    /// known state.
+    pub left: Option<usize>,
+    /// The width of the terminal, at least 40.
+    pub columns: usize,
+    /// The current time, in milliseconds since the Unix epoch.
+    pub now: u64,
+    /// The UTC offset, in seconds.
+    pub zone: i32,
+    /// Whether to list healthy children even in large groups.
+    pub all: bool,
+    /// Whether there are other trees, in which case only full paths are sure to be unique.
+    pub others: bool,
+    /// The colors and characters that the output supports.
+    pub style: Style,
+}
+
+/// Returns the width of the terminal. Output to a pipe or file is never wider than [`WIDTH`].
+pub fn columns() -> usize {
+    let most = if std::io::stdout().is_terminal() { usize::MAX } else { WIDTH };
+    terminal_size::terminal_size().map_or(WIDTH, |(columns, _)| usize::from(columns.0).clamp(40, most))
+}
+
+/// Formats the page: a heading and a table for each tree, then suggested commands. Every line ends with a
+/// newline.
+pub fn page(page: &Page<'_>) -> String {
+    let mut out = String::new();
+    let mut rest = page.rows;
+    while let Some(top) = rest.first() {
+        let end = rest.iter().position(|row| !is_within(&row.path, &top.path)).unwrap_or(rest.len());
+        let (tree, others) = rest.split_at(end);
+        if !out.is_empty() {
+            out.push('\n');
+        }
+        page.tree(tree, &mut out);
+        rest = others;
+    }
+    if let Some(footer) = page.footer() {
+        out.push('\n');
+        out.push_str(&footer);
+    }
+    out
+}
+
+/// Returns the colour in which a condition is displayed.
+pub fn colour(condition: Condition) -> Colour {
+    match condition {
+        Condition::Healthy => Colour::Green,
+        Condition::Starting | Condition::Degraded => Colour::Yellow,
+        Condition::Failed | Condition::Unknown => Colour::BoldRed,
+        Condition::Stopped => Colour::Dim,
+    }
+}
+
+/// Returns the text beside a row: its [`reason`], and its condition wherever the state alone would be misleading.
+pub fn explain(Status { row, verdict }: Status<'_>, now: u64, zone: i32) -> String {
+    let why = reason(row, now, zone);
+    let labelled = || format!("{}: {}", verdict.condition.name(), clause(&verdict.reason));
+    // A supervisor is degraded by its children, and their own rows give the reason.
+    let is_service = row.kind != Kind::Supervisor;
+    match (verdict.condition, row.state) {
+        (Condition::Degraded, State::Up) if is_service => match &row.held {
+            Some(held) => format!("{}; {}", labelled(), held_by(held, zone)),
+            None => labelled(),
+        },
+        (Condition::Failed | Condition::Stopped, State::Waiting) => labelled(),
+        (Condition::Failed, State::Stopped) if is_service => labelled(),
+        _ => why,
+    }
+}
+
+/// Turns a sentence into a clause that can follow a colon.
+pub fn clause(sentence: &str) -> String {
+    let text = sentence.strip_suffix('.').unwrap_or(sentence);
+    text.strip_prefix("It").map_or_else(|| text.to_owned(), |rest| format!("it{rest}"))
+}
+
+/// Describes a row's last change and what it is waiting for, in one clause.
+pub fn reason(row: &Row, now: u64, zone: i32) -> String {
+    let left = || row.next.as_deref().and_then(format::from_rfc3339).map(|next| next.saturating_sub(now));
+    let since = format::from_rfc3339(&row.since);
+    let told = row.reason.as_deref().unwrap_or_default();
+    let mut parts: Vec<String> = Vec::new();
+    match row.state {
+        State::Parked => match left() {
+            Some(left) => parts.push(with(&format!("parked, retry in {}", remaining(left)), told)),
+            None => parts.push(with("parked", told)),
+        },
+        State::Backoff => match left() {
+            Some(left) => parts.push(with(&format!("restart in {}", remaining(left)), told)),
+            None => parts.push(with("restart pending", told)),
+        },
+        State::Starting | State::Stopping => {
+            let doing = if row.state == State::Starting { "starting" } else { "stopping" };
+            let next = row.next.as_deref().and_then(format::from_rfc3339);
+            let doing = match (since, next) {
+                (Some(since), Some(next)) if next > since => {
+                    let within = remaining(next - since);
+                    format!("{doing}, {} of {within}", now.saturating_sub(since) / 1000)
+                }
+                _ => doing.to_owned(),
+            };
+            let what =
+                if row.state == State::Starting { row.waits_for.as_deref().unwrap_or(told) } else { told };
+            parts.push(with(&doing, what));
+        }
+        State::Waiting => parts.push(match &row.waits_for {
+            Some(path) => format!("waiting for {}", leaf(path)),
+            None => with("waiting for its turn", told),
+        }),
+        State::Stopped if row.manual && !told.starts_with(STOPPED_BY) => {
+            parts.push("manual start only".to_owned())
+        }
+        State::Up | State::Done | State::Stopped if !told.is_empty() => parts.push(told.to_owned()),
+        State::Up | State::Done | State::Stopped => {}
+    }
+    if let Some(held) = &row.held {
+        let at = if row.state == State::Up { 0 } else { parts.len() };
+        parts.insert(at, held_by(held, zone));
+    }
+    if let Some(limit) = row.limit.filter(|limit| limit.used > 0 && row.state != State::Parked) {
+        let period = span(std::time::Duration::from_secs(limit.period.into()));
+        parts.push(format!("{} of {} restarts in {period}", limit.used, limit.intensity));
+    }
+    if row.dropped_lines > 0 {
+        parts.push(format!("{} lines dropped", row.dropped_lines));
+    }
+    if parts.is_empty()
+        && let Some(text) = &row.status_text
+    {
+        parts.push(format!("\"{text}\""));
+    }
+    parts.join("; ")
+}
+
+/// Like [`explain`], but never empty: `stopped by ana`, `restart in 2s: exit 1`, `up`.
+pub fn how(status: Status<'_>, now: u64, zone: i32) -> String {
+    let why = explain(status, now, zone);
+    match status.row.state {
+        _ if status.verdict.condition == Condition::Unknown => "unknown".to_owned(),
+        State::Stopped if why.is_empty() => status.verdict.condition.name().to_owned(),
+        State::Up | State::Done if why.is_empty() => "up".to_owned(),
+        _ => why,
+    }
+}
+
+/// Describes a hold, such as `held by ana until 04:00: "mirror is being moved"`.
+pub fn held_by(held: &Held, zone: i32) -> String {
+    let mut text = format!("held by {}", held.by);
+    if let Some(until) = held.until.as_deref().and_then(format::from_rfc3339) {
+        text.push_str(" until ");
+        text.push_str(&format::clock(until, zone)[..5]);
+    }
+    match &held.text {
+        Some(why) => format!("{text}: \"{why}\""),
+        None => text,
+    }
+}
+
+/// Returns whether a reason only repeats the state.
+fn repeats(reason: &str, state: State) -> bool {
+    matches!(
+        (state, reason),
+        (State::Starting, "starting")
+            | (State::Stopping, "stopping")
+            | (State::Waiting, "waiting for its turn")
+    )
+}
+
+fn with(doing: &str, what: &str) -> String {
+    if what.is_empty() || what == doing { doing.to_owned() } else { format!("{doing}: {what}") }
+}
+
+/// Returns the symbol for a row and its color.
+pub fn marked(status: Status<'_>, style: Style) -> (&'static str, Colour) {
+    let (unicode, ascii, colour) = mark(status);
+    (if style.unicode { unicode } else { ascii }, colour)
+}
+
+fn mark(Status { row, verdict }: Status<'_>) -> (&'static str, &'static str, Colour) {
+    let colour = colour(verdict.condition);
+    match verdict.condition {
+        Condition::Failed => ("!", "!", colour),
+        Condition::Unknown => ("?", "?", colour),
+        Condition::Stopped => ("-", "-", colour),
+        _ if row.held.is_some() => ("=", "=", Colour::Cyan),
+        Condition::Degraded => ("▲", "^", colour),
+        Condition::Starting => ("~", "~", colour),
+        Condition::Healthy if row.state == State::Done => ("✓", "+", Colour::DimGreen),
+        Condition::Healthy => ("●", "*", colour),
+    }
+}
+
+/// One row of the table, before it is laid out.
+struct Entry {
+    depth: usize,
+    mark: (&'static str, &'static str, Colour),
+    name: String,
+    strategy: Option<String>,
+    pid: String,
+    lasted: String,
+    restarts: String,
+    reason: String,
+}
+
+impl Page<'_> {
+    fn status<'r>(&'r self, row: &'r Row) -> Status<'r> {
+        Status { row, verdict: self.conditions.get(row) }
+    }
+
+    fn tree(&self, rows: &[Row], out: &mut String) {
+        let top = &rows[0];
+        let verdict = self.conditions.get(top);
+        let (word, count) = (verdict.condition.name(), Count::of(rows));
+        let host = if self.host.is_empty() { String::new() } else { format!(" on {}", self.host) };
+        let head = |word: &str| {
+            let summary = match self.left {
+                None if verdict.condition == Condition::Healthy => format!("running, {count} ({word})"),
+                None => format!("{word}, {count}"),
+                Some(0) => format!("not running ({word}), no processes left"),
+                Some(1) => format!("not running ({word}), 1 process still alive"),
+                Some(n) => format!("not running ({word}), {n} processes still alive"),
+            };
+            format!("{}{host}: {summary}", top.path)
+        };
+        let (left, shown) = (head(word), head(&self.style.paint(colour(verdict.condition), word)));
+        let since =
+            format::from_rfc3339(&top.since).filter(|_| top.state == State::Up && self.left.is_none());
+        let right = match since {
+            Some(since) => format!("up {}, {}", lasted(self.now.saturating_sub(since)), self.daemon),
+            None => self.daemon.to_owned(),
+        };
+        let used = width(&left) + width(&right);
+        let gap = (self.columns.min(WIDTH) - 1).saturating_sub(used).max(2);
+        if used + gap < self.columns {
+            out.push_str(&format!("{shown}{}{right}\n", blanks(gap)));
+        } else {
+            out.push_str(&format!("{shown}\n  {right}\n"));
+        }
+        let why = explain(self.status(top), self.now, self.zone);
+        if !repeats(&why, top.state) {
+            for line in wrap(&self.style.text(&why), self.columns - 2) {
+                out.push_str(&format!("  {line}\n"));
+            }
+        }
+        let mut entries = Vec::new();
+        self.children(rows, 0, &mut entries);
+        let pid_end = self.pid_end(&entries);
+        let beside = self.columns.saturating_sub(pid_end + TO_REASON + 1);
+        if entries.iter().any(|entry| !entry.restarts.is_empty()) {
+            let columns = format!("{:>pid_end$}{:>FOR$}{:>RESTARTS$}", "pid", "for", "restarts");
+            out.push_str(&self.style.paint(Colour::Dim, &columns));
+            out.push('\n');
+        }
+        for entry in &entries {
+            let reason = self.style.text(&entry.reason);
+            if self.columns < WIDTH && (beside == 0 || width(&reason) > beside) {
+                self.lay_out(entry, pid_end, &[], out);
+                let front = format!("{}   ", format!("{} ", self.style.line()).repeat(entry.depth + 1));
+                let room = self.columns.saturating_sub(width(&front) + 1).max(20);
+                for line in wrap(&reason, room) {
+                    out.push_str(&format!("{front}{line}\n"));
+                }
+                continue;
+            }
+            self.lay_out(entry, pid_end, &wrap(&reason, beside), out);
+        }
+    }
+
+    /// Returns the furthest that the pid column can end if a row is to fit on one line.
+    fn max_pid_end(&self) -> usize {
+        PID.min(self.columns.saturating_sub(FOR + RESTARTS + 1))
+    }
+
+    /// Returns where the pid column ends. In a narrow terminal it follows the longest name, to leave space for the reasons.
+    fn pid_end(&self, entries: &[Entry]) -> usize {
+        if self.columns >= WIDTH {
+            return PID;
+        }
+        let needed = |entry: &Entry| {
+            let label = 2 * entry.depth + 2 + width(&entry.name);
+            match &entry.strategy {
+                Some(strategy) => STRATEGY.max(label + 1) + width(strategy),
+                None => label + 2 + width(&entry.pid),
+            }
+        };
+        entries.iter().map(needed).max().unwrap_or(0).min(self.max_pid_end())
+    }
+
+    /// Appends table rows for all descendants of `rows[0]`. In a large group, the healthy children share one
+    /// row.
+    fn children(&self, rows: &[Row], depth: usize, entries: &mut Vec<Entry>) {
+        let mut subtrees = Vec::new();
+        let mut rest = &rows[1..];
+        while let Some(top) = rest.first() {
+            let end = rest.iter().position(|row| !is_within(&row.path, &top.path)).unwrap_or(rest.len());
+            let (subtree, others) = rest.split_at(end);
+            subtrees.push(subtree);
+            rest = others;
+        }
+        let crowd = subtrees.len() > MAX_CHILDREN_SHOWN && !self.all;
+        let quiet = |subtree: &[Row]| {
+            subtree.iter().all(|row| {
+                row.held.is_none() && (row.manual || self.conditions.get(row).condition == Condition::Healthy)
+            })
+        };
+        if crowd && subtrees.iter().any(|subtree| quiet(subtree)) {
+            entries.push(Entry {
+                depth,
+                mark: ("●", "*", Colour::Green),
+                name: Count::of(rows).to_string(),
+                strategy: None,
+                pid: String::new(),
+                lasted: String::new(),
+                restarts: String::new(),
+                reason: String::new(),
+            });
+        }
+        for subtree in subtrees {
+            if crowd && quiet(subtree) {
+                continue;
+            }
+            entries.push(self.entry(&subtree[0], depth));
+            self.children(subtree, depth + 1, entries);
+        }
+    }
+
+    fn entry(&self, row: &Row, depth: usize) -> Entry {
+        let supervisor = row.kind == Kind::Supervisor;
+        let since = format::from_rfc3339(&row.since);
+        let name = leaf(&row.path).to_owned();
+        let mut reason = explain(self.status(row), self.now, self.zone);
+        let mut strategy = row.strategy.clone().filter(|_| supervisor);
+        let begin = STRATEGY.max(2 * depth + 3 + width(&name));
+        if let Some(long) = strategy.take_if(|strategy| begin + width(strategy) > self.max_pid_end()) {
+            reason = with(&long, &reason);
+        }
+        Entry {
+            depth,
+            mark: mark(self.status(row)),
+            name,
+            strategy,
+            pid: match row.pid {
+                Some(pid) => pid.to_string(),
+                None if supervisor => String::new(),
+                None => "-".to_owned(),
+            },
+            lasted: since.map(|since| lasted(self.now.saturating_sub(since))).unwrap_or_default(),
+            restarts: row.restarts.to_string(),
+            reason,
+        }
+    }
+
+    fn lay_out(&self, entry: &Entry, pid_end: usize, reason: &[String], out: &mut String) {
+        let style = self.style;
+        let lines = format!("{} ", style.line()).repeat(entry.depth);
+        let (unicode, ascii, colour) = entry.mark;
+        let mark = if style.unicode { unicode } else { ascii };
+        let mut label = format!("{lines}{mark} {}", entry.name);
+        let mut reason = reason.to_vec();
+        if let Some(strategy) = &entry.strategy {
+            let padded =
+                format!("{label}{} {strategy}", blanks((STRATEGY - 1).saturating_sub(width(&label))));
+            if width(&padded) <= pid_end {
+                label = padded;
+            }
+        }
+        // Add the color after the layout, and by position, because an ID may contain the same character as
+        // the mark.
+        let painted = |line: &str| {
+            let mut line = line.trim_end().to_owned();
+            line.replace_range(lines.len()..lines.len() + mark.len(), &style.paint(colour, mark));
+            line + "\n"
+        };
+        let columns = format!("{:>FOR$}{:>RESTARTS$}", entry.lasted, entry.restarts);
+        let room = pid_end
+            .checked_sub(width(&label) + width(&entry.pid))
+            .filter(|room| *room > 0 || entry.pid.is_empty());
+        let mut line = match room {
+            Some(room) => format!("{label}{}{}{columns}", blanks(room), entry.pid),
+            None => {
+                out.push_str(&painted(&label));
+                let pid = pid_end.saturating_sub(width(&lines) + 1);
+                format!("{lines}{}{:>pid$}{columns}", style.line(), entry.pid)
+            }
+        };
+        let more = reason.split_off(reason.len().min(1));
+        if let Some(text) = reason.first() {
+            line.push_str(&blanks((pid_end + TO_REASON).saturating_sub(width(&line)).max(1)));
+            line.push_str(text);
+        }
+        match room {
+            Some(_) => out.push_str(&painted(&line)),
+            None => {
+                out.push_str(line.trim_end());
+                out.push('\n');
+            }
+        }
+        for text in more {
+            let front = format!("{lines}{}", style.line());
+            out.push_str(&format!(
+                "{front}{}{text}\n",
+                blanks((pid_end + TO_REASON).saturating_sub(width(&front)))
+            ));
+        }
+    }
+
+    /// Suggests the `why` and `logs` commands to run, if any child needs attention.
+    fn footer(&self) -> Option<String> {
+        let short = Short::of(self.rows);
+        let name =
+            |row: &'_ Row| if self.others { row.path.clone() } else { short.name(&row.path).to_owned() };
+        // A running supervisor is not the cause, and neither is a child that is only waiting or was stopped
+        // with its tree.
+        let rank = |row: &&Row| {
+            let is_cause = match row.state {
+                State::Up | State::Starting | State::Stopping => row.kind != Kind::Supervisor,
+                State::Waiting => false,
+                _ => true,
+            };
+            (is_cause, self.conditions.get(row).condition.urgency())
+        };
+        let needs_attention = |row: &&Row| match self.conditions.get(row).condition {
+            Condition::Healthy | Condition::Unknown => false,
+            Condition::Stopped => row.state == State::Stopping,
+            Condition::Starting | Condition::Degraded | Condition::Failed => {
+                row.kind != Kind::Supervisor || row.state != State::Up
+            }
+        };
+        let worst = self.rows.iter().rev().filter(needs_attention).max_by_key(rank)?;
+        let why = format!("why: woodward why {}", name(worst));
+        if self.left.is_some() {
+            return Some(format!("{why}\n"));
+        }
+        let speaking = self
+            .rows
+            .iter()
+            .find(|row| row.pid.is_some() && needs_attention(row))
+            .or(Some(worst).filter(|row| row.kind != Kind::Supervisor));
+        let Some(row) = speaking else { return Some(format!("{why}\n")) };
+        let lines = format!("logs: woodward logs -n 20 {}", name(row));
+        let gap = if width(&why) + width(&lines) + 4 < self.columns { "    " } else { "\n" };
+        Some(format!("{why}{gap}{lines}\n"))
+    }
+}
+
+/// Shortens paths to their last component where that is unique.
+struct Short<'a> {
+    leaves: HashMap<&'a str, u32>,
+}
+
+impl<'a> Short<'a> {
+    fn of(rows: &'a [Row]) -> Short<'a> {
+        let mut leaves = HashMap::new();
+        for row in rows {
+            *leaves.entry(leaf(&row.path)).or_insert(0) += 1;
+        }
+        Short { leaves }
+    }
+
+    /// Returns the last component of `path` if it is unique, and otherwise the whole path.
+    fn name<'b>(&self, path: &'b str) -> &'b str {
+        match self.leaves.get(leaf(path)) {
+            Some(1) => leaf(path),
+            _ => path,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

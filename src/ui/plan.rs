@@ -1,0 +1,343 @@
+//! Formats a plan as a table with one line per child, ordered by start wave.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use woodward_engine::spec::{Child, Exhausted, Kind, Restart, Strategy, Supervisor};
+
+use super::style::lines;
+use super::style::{Style, WIDTH, blanks, width};
+use crate::plan::failing;
+use crate::plan::outline;
+use crate::plan::patience::{self, Patience};
+use crate::plan::{Plan, Probe, WorkerPlan};
+use crate::record::format;
+use crate::secrets::{hide, hide_arguments, hide_value};
+use crate::tree::Known;
+use crate::values::durations::show;
+
+/// The width of the `wave` column, which precedes the IDs.
+const FRONT: usize = 6;
+/// The width of the `ready when` column.
+const READY: usize = 21;
+/// The width of the `within` column.
+const WITHIN: usize = 6;
+/// The maximum number of supervisors for which the plan shows what happens if all their services fail.
+const MAX_ACCOUNTS: usize = 16;
+
+struct Drawing<'a> {
+    plan: &'a Plan,
+    style: Style,
+    /// The width of the `child` column.
+    child: usize,
+    text: String,
+    /// The paths of the services, grouped by how long their crashes are tolerated.
+    patience: BTreeMap<Patience, Vec<String>>,
+}
+
+/// Formats the plan of a whole tree.
+pub fn tree(plan: &Plan, variables: &[Known], style: Style) -> String {
+    let child = widest(&plan.tree.root, 0).clamp(20, 30);
+    let mut drawing = Drawing { plan, style, child, text: String::new(), patience: BTreeMap::new() };
+    drawing.head(variables);
+    drawing.row(["wave", "child", "ready when", "within", "a crash restarts"], 0);
+    drawing.children(&plan.tree.root, &plan.tree.id, 0);
+    drawing.patience();
+    drawing.together();
+    drawing.stop();
+    drawing.text
+}
+
+/// Returns the width of the longest ID, including its indentation.
+fn widest(supervisor: &Supervisor, depth: usize) -> usize {
+    let front = |wave: usize| if depth == 0 { 0 } else { 2 * (depth - 1) + wave.to_string().len() + 1 };
+    let children = outline::children(supervisor).iter().zip(outline::waves(supervisor));
+    let one = |(child, wave): (&Child, usize)| {
+        let below = match &child.kind {
+            Kind::Supervisor(inner) => widest(inner, depth + 1),
+            Kind::Worker(_) => 0,
+        };
+        (front(wave) + width(&child.id)).max(below)
+    };
+    children.map(one).max().unwrap_or(0)
+}
+
+impl Drawing<'_> {
+    fn head(&mut self, variables: &[Known]) {
+        let root = &self.plan.tree.root;
+        let limit = flags(root).replacen(", ", ", restart limit ", 1);
+        let left = format!("{}: {limit}, then {}", self.plan.tree.id, then(root.exhausted));
+        let shown = |known: &&Known| !known.in_file || (known.literal && known.value.parse::<i64>().is_ok());
+        let origin = |known: &Known| if known.in_file { "file".to_owned() } else { known.origin.clone() };
+        let right = variables.iter().filter(shown).map(|known| {
+            format!("{} = {} ({})", known.name, hide_value(&known.name, &known.value), origin(known))
+        });
+        let right = right.collect::<Vec<_>>().join(", ");
+        let gap = WIDTH.saturating_sub(width(&left) + width(&right));
+        if right.is_empty() {
+            self.text = format!("{left}\n");
+        } else if gap >= 2 {
+            self.text = format!("{left}{}{right}\n", blanks(gap));
+        } else {
+            self.text = format!("{left}\n") + &lines(&format!("  {right}"), 2);
+        }
+    }
+
+    /// Writes one row of the table. `depth` determines the indentation of the ID.
+    fn row(&mut self, [wave, child, ready, within, restarts]: [&str; 5], depth: usize) {
+        let label = match depth {
+            0 => format!("{wave:>4}  {child}"),
+            _ => format!("{}{wave} {child}", blanks(FRONT + 2 * (depth - 1))),
+        };
+        let pad =
+            |text: &str, columns: usize| format!("{text}{}  ", blanks(columns.saturating_sub(width(text))));
+        let mut line = pad(&label, FRONT + self.child);
+        if within.is_empty() {
+            line += &pad(&shorten(ready, READY + 2 + WITHIN, self.style), READY + 2 + WITHIN);
+        } else {
+            line += &pad(&shorten(ready, READY, self.style), READY);
+            line += &pad(&format!("{within:>WITHIN$}"), WITHIN);
+        }
+        let room = WIDTH.saturating_sub(width(&line)).max(10);
+        let mut rest = super::style::wrap(restarts, room).into_iter();
+        self.text += format!("{line}{}", rest.next().unwrap_or_default()).trim_end();
+        self.text.push('\n');
+        for more in rest {
+            self.text += &format!("{}{more}\n", blanks(width(&line)));
+        }
+    }
+
+    fn children(&mut self, supervisor: &Supervisor, path: &str, depth: usize) {
+        let children = outline::children(supervisor);
+        let (waves, groups) = (outline::waves(supervisor), outline::groups(supervisor));
+        let mut order: Vec<usize> = (0..children.len()).collect();
+        order.sort_by_key(|at| waves[*at]);
+        for at in order {
+            let child = &children[at];
+            let child_path = format!("{path}/{}", child.id);
+            let wave = if supervisor.strategy == Strategy::SimpleOneForOne {
+                "*".to_owned()
+            } else {
+                waves[at].to_string()
+            };
+            let drags = drags(supervisor, &groups[at], at, path);
+            match &child.kind {
+                Kind::Worker(_) => {
+                    let worker = self.worker(child);
+                    let (ready, within) = (ready_when(worker, child, &self.plan.secrets), within(child));
+                    self.row([&wave, &child.id, &ready, &within, &drags], depth);
+                    if let Some(patience) = patience::of(supervisor, child) {
+                        self.patience.entry(patience).or_default().push(child_path);
+                    }
+                }
+                Kind::Supervisor(inner) => {
+                    let then = match inner.exhausted {
+                        Exhausted::Park => "then parks".to_owned(),
+                        _ if child.restart == Restart::Temporary => "then stays down".to_owned(),
+                        _ => format!("then {path} restarts {}", self.it(&groups[at], at, supervisor)),
+                    };
+                    self.row([&wave, &child.id, &flags(inner), "", &then], depth);
+                    self.children(inner, &child_path, depth + 1);
+                }
+            }
+        }
+        let here = |left: &&crate::plan::LeftOut| {
+            left.path.rsplit_once('/').is_some_and(|(parent, _)| parent == path)
+        };
+        let left_out: Vec<(String, String)> = self
+            .plan
+            .left_out
+            .iter()
+            .filter(here)
+            .map(|left| (left.path.clone(), left.reason.clone()))
+            .collect();
+        for (path, reason) in left_out {
+            self.row(["-", format::leaf(&path), &format!("left out: {reason}"), "", ""], depth);
+        }
+    }
+
+    /// Names the children that restart when the supervisor at index `at` gives up: `it`, followed by any
+    /// siblings.
+    fn it(&self, group: &[usize], at: usize, supervisor: &Supervisor) -> String {
+        let others = group
+            .iter()
+            .filter(|other| **other != at)
+            .map(|other| outline::children(supervisor)[*other].id.to_string());
+        let others: Vec<String> = others.collect();
+        if others.is_empty() { "it".to_owned() } else { format!("it, {}", others.join(", ")) }
+    }
+
+    fn worker(&self, child: &Child) -> Option<&WorkerPlan> {
+        match &child.kind {
+            Kind::Worker(worker) => self.plan.workers.get(worker.key.0 as usize),
+            Kind::Supervisor(_) => None,
+        }
+    }
+
+    /// Writes how long crashes are tolerated, with one line for each group of services that have the same
+    /// tolerance.
+    fn patience(&mut self) {
+        let all = self.patience.len() == 1;
+        for (patience, paths) in std::mem::take(&mut self.patience) {
+            let names: Vec<&str> = paths.iter().map(|path| format::leaf(path)).collect();
+            let whom = if all { "any child".to_owned() } else { names.join(", ") };
+            let limit = if patience.never() {
+                "never exceeded, because the backoff outlasts the period".to_owned()
+            } else if patience.gives_up_after.is_zero() {
+                format!("exceeded immediately by {} crashes in a row", patience.intensity + 1)
+            } else {
+                format!("exceeded after {} of repeated crashes", format::about(patience.gives_up_after))
+            };
+            let slow = match patience.intensity {
+                _ if patience.never() => String::new(),
+                0 => String::new(),
+                _ => format!(
+                    "; never exceeded if crashes are more than {} apart",
+                    format::span(patience.slowest)
+                ),
+            };
+            self.text += &lines(&format!("restart limit for {whom}: {limit}{slow}"), 2);
+        }
+    }
+
+    /// Writes what happens if all services of a supervisor crash at the same time, as they would from a
+    /// common cause.
+    fn together(&mut self) {
+        let accounts = failing::accounts(&self.plan.tree);
+        for (above, paths) in accounts.into_iter().filter(|(_, paths)| paths.len() > 1).take(MAX_ACCOUNTS) {
+            let Some(outcome) = failing::outcome(&self.plan.tree, &paths) else { continue };
+            let Some(first) = outcome.gave_up.get(&above) else { continue };
+            let when = |time: Duration| match time {
+                Duration::ZERO => "immediately".to_owned(),
+                time => format!("after {}", format::about(time)),
+            };
+            let name = if above == *self.plan.tree.id { &above } else { format::leaf(&above) };
+            let mut text = format!(
+                "if all services of {name} keep crashing: its restart limit is exceeded {}",
+                when(*first)
+            );
+            match outcome.tree_ended {
+                Some(end) if above != *self.plan.tree.id => {
+                    text += &format!(", and the tree stops {}", when(end))
+                }
+                Some(_) => text += ", and the tree stops",
+                None => {}
+            }
+            self.text += &lines(&text, 2);
+        }
+    }
+
+    fn stop(&mut self) {
+        let root = &self.plan.tree.root;
+        let chain = outline::slowest_stop(root);
+        let most = longest_stop(self.plan);
+        let most = most.map_or_else(|| "no time limit".to_owned(), |most| format!("at most {}", show(most)));
+        let one = |(at, time): &(usize, Option<Duration>)| {
+            let time = time.map_or_else(|| "no limit".to_owned(), show);
+            format!("{} {time}", outline::children(root)[*at].id)
+        };
+        let chain: Vec<String> = chain.iter().map(one).collect();
+        self.text += &lines(&format!("stop: in reverse order, {most} ({})", chain.join(", ")), 6);
+    }
+}
+
+/// Returns the longest time that stopping the tree can take, or `None` if it has no limit.
+pub(crate) fn longest_stop(plan: &Plan) -> Option<Duration> {
+    match (plan.tree.shutdown, outline::total(&outline::slowest_stop(&plan.tree.root))) {
+        (Some(deadline), Some(sum)) => Some(deadline.min(sum)),
+        (deadline, sum) => deadline.or(sum),
+    }
+}
+
+/// Formats a supervisor's strategy and restart limit, such as `rest_for_one, 5 in 1m`.
+fn flags(supervisor: &Supervisor) -> String {
+    let period = format::span(Duration::from_secs(supervisor.period.into()));
+    format!("{}, {} in {}", supervisor.strategy.name(), supervisor.intensity, period.replace(' ', ""))
+}
+
+fn then(exhausted: Exhausted) -> &'static str {
+    match exhausted {
+        Exhausted::Escalate | Exhausted::Exit => "exit",
+        Exhausted::Park => "park",
+        Exhausted::Failover => "failover",
+        Exhausted::Reboot => "exit (generated units reboot)",
+    }
+}
+
+/// Describes what a crash of a service restarts, and what happens when it exceeds its own restart limit.
+fn drags(supervisor: &Supervisor, group: &[usize], at: usize, path: &str) -> String {
+    let children = outline::children(supervisor);
+    let child = &children[at];
+    // A temporary sibling is stopped with its restart group and is not started again.
+    let temporary = |at: &usize| children[*at].restart == Restart::Temporary;
+    let names = |group: &mut dyn Iterator<Item = &usize>| {
+        group.map(|at| children[*at].id.to_string()).collect::<Vec<_>>().join(", ")
+    };
+    let stopped = names(&mut group.iter().filter(|other| **other != at && temporary(other)));
+    let mut text = match group.iter().filter(|at| !temporary(at)).count() {
+        _ if temporary(&at) => return "nothing".to_owned(),
+        1 => "itself".to_owned(),
+        n if n == children.len() && n > 3 => "all".to_owned(),
+        _ => names(&mut group.iter().filter(|at| !temporary(at))),
+    };
+    if !stopped.is_empty() {
+        text += &format!("; stops {stopped}");
+    }
+    if let Kind::Worker(worker) = &child.kind
+        && let Some(limit) = &worker.limit
+    {
+        text += &match limit.exhausted {
+            Exhausted::Park => "; then parks".to_owned(),
+            _ => format!("; then {path} gives up"),
+        };
+    }
+    text
+}
+
+pub(crate) fn ready_when(worker: Option<&WorkerPlan>, child: &Child, secrets: &[String]) -> String {
+    let Kind::Worker(spec) = &child.kind else { return String::new() };
+    if spec.oneshot {
+        return "completed".to_owned();
+    }
+    let mut text = match worker.and_then(|worker| worker.ready.as_ref()) {
+        None => "executed".to_owned(),
+        Some(Probe::Log(text)) => format!("log \"{}\"", hide(secrets, text)),
+        Some(Probe::Tcp(address)) => format!("tcp {}", port(address)),
+        Some(Probe::Corbaloc(address)) => format!("corbaloc {}", port(address)),
+        Some(Probe::Http { url, .. }) => format!("http {}", hide(secrets, url).trim_start_matches("http://")),
+        Some(Probe::Unix(path)) => format!("unix {}", path.display()),
+        Some(Probe::File { path, .. }) => format!("file {}", path.display()),
+        Some(Probe::Exec(command)) => format!("exec {}", hide_arguments(secrets, command).join(" ")),
+        Some(Probe::Notify) => "notify".to_owned(),
+        Some(Probe::Fd(number)) => format!("newline on {number}"),
+    };
+    if !spec.ready.settle.is_zero() {
+        text += &format!(", {}", format::span(spec.ready.settle));
+    }
+    text
+}
+
+/// Shortens an address to its port, such as `…:3201`.
+fn port(address: &str) -> String {
+    let address =
+        address.strip_prefix("corbaloc:").map_or(address, |rest| rest.split('/').next().unwrap_or(rest));
+    address.rsplit_once(':').map_or_else(|| address.to_owned(), |(_, port)| format!("…:{port}"))
+}
+
+fn within(child: &Child) -> String {
+    match &child.kind {
+        Kind::Worker(worker) if worker.oneshot => worker.runtime_max.map(show).unwrap_or_default(),
+        Kind::Worker(worker) if worker.ready.probe => worker.ready.within.map(show).unwrap_or_default(),
+        _ => String::new(),
+    }
+}
+
+/// Truncates `text` to `columns` characters. A quoted text keeps its closing quote.
+fn shorten(text: &str, columns: usize, style: Style) -> String {
+    if width(text) <= columns || text.starts_with("left out") {
+        return text.to_owned();
+    }
+    let tail = format!("{}{}", style.dots(), if text.ends_with('"') { "\"" } else { "" });
+    let head: String = text.chars().take(columns - width(&tail)).collect();
+    format!("{head}{tail}")
+}

@@ -1,0 +1,202 @@
+//! Prints the progress of a start, stop, restart or apply as the daemon reports it.
+
+use crate::control::message::{Problem, Step};
+use crate::os::clock;
+use crate::record::fact::FactLine;
+use crate::record::format::{self, about, leaf, parent};
+use crate::record::kinds::FactKind;
+use crate::report::{Code, Failure};
+use crate::runtime::view::{Row, State};
+use crate::ui::detail::shown;
+use crate::ui::page;
+use crate::ui::style::{Style, blanks, width};
+use std::collections::HashMap;
+
+/// Formats the daemon's progress messages as text, with one line for each start or stop.
+///
+/// A line begins when a child begins to start or stop. The result is appended to that line, unless output for
+/// another child came in between.
+pub(crate) struct ProgressPrinter {
+    verb: &'static str,
+    path: String,
+    wait: bool,
+    style: Style,
+    /// The child whose line is still unfinished.
+    open: Option<String>,
+    /// For each child, the operation in progress and its start time in milliseconds since the Unix epoch.
+    doing: HashMap<String, (&'static str, u64)>,
+    /// The PID of each child's main process, from its `started` event.
+    pids: HashMap<String, u64>,
+    /// The outcomes received, with `None` for success. An apply has one outcome per tree.
+    outcomes: Vec<Option<Problem>>,
+}
+
+impl ProgressPrinter {
+    pub(crate) fn new(verb: &'static str, path: &str, wait: bool, style: Style) -> ProgressPrinter {
+        let (doing, pids) = (HashMap::new(), HashMap::new());
+        let outcomes = Vec::new();
+        ProgressPrinter { verb, path: path.to_owned(), wait, style, open: None, doing, pids, outcomes }
+    }
+
+    /// Returns the text to print for `step`.
+    pub(crate) fn step(&mut self, step: &Step, now: u64) -> String {
+        match step {
+            Step::Plan { path, goes_along, stays_up } => {
+                let names =
+                    |paths: &[String]| paths.iter().map(|path| leaf(path)).collect::<Vec<_>>().join(", ");
+                match (goes_along.is_empty(), stays_up.is_empty()) {
+                    (false, _) => format!("restarting {path} also restarts: {}\n", names(goes_along)),
+                    (_, false) => format!("dependents of {path} that are not stopped: {}\n", names(stays_up)),
+                    (true, true) => String::new(),
+                }
+            }
+            Step::Forecast(_) => String::new(),
+            Step::Fact(fact) => self.fact(fact),
+            Step::Outcome { path, row, problem, lines } => {
+                let mut out = self.close();
+                let indent = blanks(width(self.name(path)) + 2);
+                for line in lines {
+                    out.push_str(&format!("{indent}| {}\n", shown(&line.text, self.style)));
+                }
+                out.push_str(&self.summary(path, row.as_deref(), problem.as_ref(), now));
+                self.outcomes.push(problem.clone());
+                self.style.text(&out)
+            }
+        }
+    }
+
+    /// Returns the overall result. Several failures are merged into one, with the exit code and hint of the
+    /// first.
+    pub(crate) fn end(self) -> Result<(), Failure> {
+        if self.outcomes.is_empty() {
+            let error = format!("cannot get the result of {}: lost the connection to the daemon", self.verb);
+            return Err(Failure::new(Code::TryAgain, error).hint("check the result with woodward status"));
+        }
+        let failed = self.outcomes.into_iter().flatten().map(Failure::from);
+        failed
+            .reduce(|first, next| Failure { message: first.message + "\n" + &next.message, ..first })
+            .map_or(Ok(()), Err)
+    }
+
+    /// Returns `path` relative to the parent of the requested path.
+    fn name<'a>(&self, path: &'a str) -> &'a str {
+        let above = parent(&self.path).unwrap_or_default();
+        path.strip_prefix(above).map_or(path, |rest| rest.trim_start_matches('/'))
+    }
+
+    fn fact(&mut self, fact: &FactLine) -> String {
+        let told = match fact.kind() {
+            FactKind::Starting => return self.begin(fact, "starting"),
+            FactKind::Asked | FactKind::Stopping => return self.begin(fact, "stopping"),
+            FactKind::Started => {
+                if let Some(pid) = fact.number("pid") {
+                    self.pids.insert(fact.path.clone(), pid);
+                }
+                return String::new();
+            }
+            FactKind::Ready => {
+                let pid = self.pids.get(&fact.path).map(|pid| format!(", pid {pid}")).unwrap_or_default();
+                format!("up{}{pid}", self.after(fact))
+            }
+            FactKind::Applied if fact.flag("pending") => fact.text.clone(),
+            FactKind::Done => format!("done{}", self.after(fact)),
+            FactKind::Declined => "declined to start".to_owned(),
+            FactKind::StartFailed => {
+                format!("failed{}: {}", self.after(fact), fact.outcome())
+            }
+            // The start failed, and the `start_failed` event that follows has more detail.
+            FactKind::Ended if self.doing.get(&fact.path).is_some_and(|(doing, _)| *doing == "starting") => {
+                return String::new();
+            }
+            FactKind::Ended if fact.flag("asked") => {
+                let how = fact.end().map(|how| format!(": {how}")).unwrap_or_default();
+                format!("stopped{}{how}", self.after(fact))
+            }
+            FactKind::Ended
+            | FactKind::Killed
+            | FactKind::Stuck
+            | FactKind::LimitExceeded
+            | FactKind::Signalled
+            | FactKind::Reloaded => fact.text.clone(),
+            _ => return String::new(),
+        };
+        let goes_on = self.open.as_deref() == Some(fact.path.as_str());
+        if goes_on {
+            self.open = None;
+            return self.style.text(&format!(" {told}\n"));
+        }
+        self.style.text(&format!("{}{}  {told}\n", self.close(), self.name(&fact.path)))
+    }
+
+    /// Begins a line for the operation, unless the child is already known to be performing it.
+    fn begin(&mut self, fact: &FactLine, doing: &'static str) -> String {
+        if self.doing.get(&fact.path).is_some_and(|(known, _)| *known == doing) {
+            return String::new();
+        }
+        self.doing.insert(fact.path.clone(), (doing, fact.at));
+        let out = format!("{}{}  {doing} {}", self.close(), self.name(&fact.path), self.style.dots());
+        self.open = Some(fact.path.clone());
+        out
+    }
+
+    /// Returns the newline that ends the unfinished line, if there is one.
+    pub(crate) fn close(&mut self) -> String {
+        if self.open.take().is_some() { "\n".to_owned() } else { String::new() }
+    }
+
+    /// Marks the child's operation as finished and returns ` after <duration>`. Returns an empty string if no
+    /// operation was in progress.
+    fn after(&mut self, fact: &FactLine) -> String {
+        match self.doing.remove(&fact.path) {
+            Some((_, began)) => {
+                let time = std::time::Duration::from_millis(fact.at.saturating_sub(began));
+                format!(" after {}", about(time))
+            }
+            None => String::new(),
+        }
+    }
+
+    /// Returns the final line, which reports the child's current state.
+    fn summary(&self, path: &str, row: Option<&Row>, problem: Option<&Problem>, now: u64) -> String {
+        if !self.wait && problem.is_none() {
+            return format!("{path}: {} requested; not waiting for the result\n", self.verb);
+        }
+        // The row was read before the signal could have had an effect, so it may already be out of date.
+        if self.verb == "signal" && problem.is_none() {
+            return String::new();
+        }
+        let Some(row) = row else { return format!("{path} is gone\n") };
+        let zone = clock::zone(now);
+        let state = match row.state {
+            State::Up => match row.pid {
+                Some(pid) => format!("is up, pid {pid}"),
+                None => "is up".to_owned(),
+            },
+            State::Done => "is done".to_owned(),
+            State::Stopped if self.verb == "stop" && problem.is_none() => {
+                format!("is stopped; start it again with woodward start {path}")
+            }
+            State::Stopped => "is stopped".to_owned(),
+            State::Waiting => "is waiting".to_owned(),
+            State::Starting => "is starting".to_owned(),
+            State::Stopping => "is stopping".to_owned(),
+            State::Parked => "is parked".to_owned(),
+            State::Backoff => match row.next.as_deref().and_then(format::from_rfc3339) {
+                Some(next) => {
+                    let left = std::time::Duration::from_millis(next.saturating_sub(now));
+                    format!("is backing off; next attempt in {}", about(left))
+                }
+                None => "is backing off".to_owned(),
+            },
+        };
+        let held = match &row.held {
+            Some(held) if row.state != State::Stopped => format!("; {}", page::held_by(held, zone)),
+            _ => String::new(),
+        };
+        let released = if self.verb == "release" && row.held.is_none() { "; not held" } else { "" };
+        format!("{path} {state}{held}{released}\n")
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,207 @@
+//! Terminal output: symbols, colors, widths and line wrapping, and the refresh loop of `--watch`.
+
+use std::io::IsTerminal;
+use std::time::Duration;
+
+use crate::control::client::Client;
+use crate::record::format::printable;
+use crate::report::{self, Failure};
+
+/// The default width of the output, in columns.
+pub const WIDTH: usize = 80;
+
+/// The non-ASCII characters that woodward prints, each with its ASCII replacement.
+const DRAWN: [(char, &str); 12] = [
+    ('…', "..."),
+    ('·', "."),
+    ('–', "-"),
+    ('×', "x"),
+    ('→', "->"),
+    ('│', "|"),
+    ('─', "-"),
+    ('├', "|"),
+    ('└', "`"),
+    ('●', "*"),
+    ('✓', "+"),
+    ('▲', "^"),
+];
+
+/// The capabilities of the output device.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Style {
+    /// Whether non-ASCII symbols and lines can be shown.
+    pub unicode: bool,
+    /// Whether ANSI colors can be shown.
+    pub colour: bool,
+}
+
+/// The colors of the output. Each has one meaning.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Colour {
+    /// A service that is up.
+    Green,
+    /// A service that has completed successfully.
+    DimGreen,
+    /// A service that is starting or degraded.
+    Yellow,
+    /// A service that has failed or is parked.
+    BoldRed,
+    /// A service that is held.
+    Cyan,
+    /// A service that is stopped, or secondary text such as column headings.
+    Dim,
+}
+
+impl Style {
+    /// Returns the style for standard output. Colors are used on a terminal unless `NO_COLOR` is set, and
+    /// Unicode if the locale is UTF-8.
+    pub fn here() -> Style {
+        let set = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+        let locale = ["LC_ALL", "LC_CTYPE", "LANG"].iter().find_map(|name| set(name)).unwrap_or_default();
+        let locale = locale.to_ascii_lowercase();
+        Style {
+            unicode: locale.contains("utf-8") || locale.contains("utf8"),
+            colour: std::io::stdout().is_terminal()
+                && set("NO_COLOR").is_none()
+                && set("TERM").is_none_or(|term| term != "dumb"),
+        }
+    }
+
+    /// Returns a style without colors.
+    #[cfg(test)]
+    pub const fn plain(unicode: bool) -> Style {
+        Style { unicode, colour: false }
+    }
+
+    /// Returns `text` in `colour`, if colors are enabled.
+    pub fn paint(self, colour: Colour, text: &str) -> String {
+        if !self.colour {
+            return text.to_owned();
+        }
+        let code = match colour {
+            Colour::Green => "32",
+            Colour::DimGreen => "2;32",
+            Colour::Yellow => "33",
+            Colour::BoldRed => "1;31",
+            Colour::Cyan => "36",
+            Colour::Dim => "2",
+        };
+        format!("\x1b[{code}m{text}\x1b[0m")
+    }
+
+    /// Returns the vertical line that connects a supervisor to its children.
+    pub fn line(self) -> &'static str {
+        if self.unicode { "│" } else { "|" }
+    }
+
+    /// Returns an ellipsis.
+    pub fn dots(self) -> &'static str {
+        if self.unicode { "…" } else { "..." }
+    }
+
+    /// Replaces woodward's own symbols in `text` with ASCII if the locale requires it.
+    ///
+    /// Other characters are kept, because output is usually UTF-8 even without a locale, as in containers,
+    /// cron jobs and units.
+    pub fn text(self, text: &str) -> String {
+        if self.unicode || text.is_ascii() {
+            return text.to_owned();
+        }
+        let mut out = String::with_capacity(text.len());
+        for c in text.chars() {
+            match DRAWN.iter().find(|(drawn, _)| *drawn == c) {
+                Some((_, ascii)) => out.push_str(ascii),
+                None => out.push(c),
+            }
+        }
+        out
+    }
+}
+
+/// Prints the result of `show` every second, until the program is interrupted.
+pub fn watch(show: impl Fn() -> Result<String, Failure>) -> ! {
+    let style = Style::here();
+    loop {
+        let text = show().unwrap_or_else(|failure| format!("{failure}\n"));
+        // Move the cursor home, overwrite the text and clear the rest, which avoids flicker.
+        let over = |text: &str| format!("\x1b[H{}\x1b[J", text.replace('\n', "\x1b[K\n"));
+        report::print(&if style.colour { over(&text) } else { format!("{text}\n") });
+        Client::pause(Duration::from_secs(1));
+    }
+}
+
+/// Wraps `text` into lines of at most `width` characters, breaking at spaces where possible. Control
+/// characters are neutralized, so that text from a service or an operator cannot control the terminal.
+pub fn wrap(text: &str, width: usize) -> Vec<String> {
+    let mut lines = Vec::new();
+    let mut line = String::new();
+    let mut length = 0;
+    for word in text.split_whitespace() {
+        let mut word: Vec<char> = printable(word).chars().collect();
+        if word.is_empty() {
+            continue;
+        }
+        if length > 0 && length + 1 + word.len() > width {
+            lines.push(std::mem::take(&mut line));
+            length = 0;
+        }
+        while word.len() > width {
+            let rest = word.split_off(width);
+            lines.push(word.into_iter().collect());
+            word = rest;
+        }
+        if length > 0 {
+            line.push(' ');
+            length += 1;
+        }
+        length += word.len();
+        line.extend(word);
+    }
+    if length > 0 {
+        lines.push(line);
+    }
+    lines
+}
+
+/// Returns the number of terminal columns that `text` occupies.
+pub fn width(text: &str) -> usize {
+    unicode_width::UnicodeWidthStr::width(text)
+}
+
+/// Returns `n` spaces.
+pub fn blanks(n: usize) -> String {
+    " ".repeat(n)
+}
+
+/// Wraps `text`, and indents all lines except the first by `indent`.
+pub(crate) fn lines(text: &str, indent: usize) -> String {
+    let first = text.len() - text.trim_start().len();
+    let mut out = String::new();
+    for (n, line) in wrap(text, WIDTH - indent).into_iter().enumerate() {
+        out += &format!("{}{line}\n", blanks(if n == 0 { first } else { indent }));
+    }
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_is_broken_at_blanks_or_anywhere() {
+        assert_eq!(wrap("parked, again in 3m: exit 1", 20), ["parked, again in 3m:", "exit 1"]);
+        assert_eq!(wrap("abcdefgh ij", 3), ["abc", "def", "gh", "ij"]);
+        assert_eq!(wrap("", 3), [""; 0]);
+    }
+
+    #[test]
+    fn words_of_others_cannot_steer_the_terminal() {
+        assert_eq!(wrap("\"\x1b[31mred \x1b[0m \x1b]0;title\x07\n up\"", 20), ["\"red ?]0;title? up\""]);
+    }
+
+    #[test]
+    fn without_a_locale_only_what_is_drawn_becomes_ascii() {
+        assert_eq!(Style::plain(false).text("│ Größe … 5 €"), "| Größe ... 5 €");
+        assert_eq!(Style::plain(true).text("│ Größe … 5 €"), "│ Größe … 5 €");
+    }
+}

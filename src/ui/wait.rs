@@ -1,0 +1,229 @@
+//! `--timeout`, and the messages that say what a command is waiting for.
+//!
+//! Both run on threads of their own, so that they also work while the command is blocked on a daemon or on `systemctl`.
+
+use std::io::IsTerminal;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{self, RecvTimeoutError, Sender};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::Duration;
+
+use hyper::Method;
+
+use crate::control::client;
+use crate::control::message::Problem;
+use crate::control::waiting::{Cause, Rows, is_moving, next_change};
+use crate::record::format::{is_within, parent, printable, span};
+use crate::report::{self, Code, Failure};
+use crate::runtime::view::{Row, State};
+use crate::values::quantities;
+
+/// The time after which a command reports what it is waiting for.
+const QUIET_TIME: Duration = Duration::from_secs(2);
+/// The time between two queries of the daemon, once [`QUIET_TIME`] has passed.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A query that takes longer counts as unanswered.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+/// A command gives up on a daemon that has answered nothing for this long, as other clients do.
+const MAX_SILENCE: Duration = Duration::from_secs(10);
+const NO_ANSWER: &str = "the daemon to answer";
+
+/// The unfinished last line of standard output. The lock also keeps the threads from printing at the same time.
+static OPEN_LINE: Mutex<String> = Mutex::new(String::new());
+
+/// The `--timeout` option.
+#[derive(clap::Args, Default)]
+pub(crate) struct Timeout {
+    /// Stop waiting after this time, e.g. 30s, and exit with 75
+    #[arg(long, value_name = "TIME", value_parser = quantities::duration)]
+    pub(crate) timeout: Option<Duration>,
+}
+
+/// What a command is waiting for.
+#[derive(Clone)]
+enum Subject {
+    Text(String),
+    Paths(PathBuf, Vec<String>),
+}
+
+/// Enforces the timeout of a command and reports what it is waiting for, until this value is dropped.
+pub(crate) struct Wait {
+    subject: Arc<Mutex<Option<Subject>>>,
+    /// The threads exit when their channels are closed.
+    _threads: Vec<Sender<()>>,
+}
+
+impl Wait {
+    /// Starts watching. `action` completes the words "cannot …", as in `restart web`.
+    pub(crate) fn start(action: &str, timeout: &Timeout) -> Wait {
+        let hint = "the operation is not cancelled; check its progress with woodward status";
+        Wait::start_with_hint(action, timeout, hint)
+    }
+
+    /// Starts watching a command that waits for `systemctl`.
+    pub(crate) fn for_systemd(action: &str, timeout: &Timeout) -> Wait {
+        let hint = "systemctl list-jobs shows what systemd is still doing; then run the command again";
+        let wait = Wait::start_with_hint(action, timeout, hint);
+        wait.for_text("systemd");
+        wait
+    }
+
+    /// Like [`Wait::start`], with another hint for the timeout.
+    pub(crate) fn start_with_hint(action: &str, timeout: &Timeout, hint: &'static str) -> Wait {
+        let subject = Arc::new(Mutex::new(Some(Subject::Text(NO_ANSWER.to_owned()))));
+        let watcher = Watcher { action: action.to_owned(), hint, subject: subject.clone() };
+        let mut threads = Vec::new();
+        if let Some(timeout) = timeout.timeout {
+            let watcher = watcher.clone();
+            threads.push(after(timeout, move || watcher.time_out(timeout)));
+        }
+        let mut reported = Vec::new();
+        threads.push(after(QUIET_TIME, move || watcher.report(&mut reported)));
+        Wait { subject, _threads: threads }
+    }
+
+    /// The command now waits for the children at and below `paths`, or for all children if `paths` is empty.
+    pub(crate) fn for_paths(&self, socket: &Path, paths: Vec<String>) {
+        *lock(&self.subject) = Some(Subject::Paths(socket.to_owned(), paths));
+    }
+
+    /// The command now waits for `text`, which completes the words "waiting for …".
+    pub(crate) fn for_text(&self, text: impl Into<String>) {
+        *lock(&self.subject) = Some(Subject::Text(text.into()));
+    }
+}
+
+impl Drop for Wait {
+    fn drop(&mut self) {
+        *lock(&self.subject) = None;
+    }
+}
+
+/// Prints progress on standard output. A message about waiting does not break into a line that this function has left open.
+pub(crate) fn print(text: &str) {
+    let mut open = lock(&OPEN_LINE);
+    match text.rsplit_once('\n') {
+        Some((_, rest)) => rest.clone_into(&mut open),
+        None => open.push_str(text),
+    }
+    report::print(text);
+}
+
+/// Calls `action` after `delay` and then at every poll interval, until the returned sender is dropped.
+fn after(mut delay: Duration, mut action: impl FnMut() + Send + 'static) -> Sender<()> {
+    let (sender, receiver) = mpsc::channel();
+    let spawned = thread::Builder::new().spawn(move || {
+        while receiver.recv_timeout(delay) == Err(RecvTimeoutError::Timeout) {
+            action();
+            delay = POLL_INTERVAL;
+        }
+    });
+    // An operator must be able to stop services on a host that has run out of threads.
+    if let Err(error) = spawned {
+        report::say(format_args!(
+            "warning: cannot start the thread for --timeout and progress messages: {error}"
+        ));
+    }
+    sender
+}
+
+#[derive(Clone)]
+struct Watcher {
+    action: String,
+    hint: &'static str,
+    /// `None` when the command has finished waiting.
+    subject: Arc<Mutex<Option<Subject>>>,
+}
+
+impl Watcher {
+    /// Says what the command is waiting for, unless that is among the messages already `reported`.
+    fn report(&self, reported: &mut Vec<String>) {
+        let Some(subject) = lock(&self.subject).clone() else { return };
+        let text = subject.describe();
+        if !reported.contains(&text) && lock(&self.subject).is_some() {
+            say(&format!("waiting for {text}"), true);
+            reported.push(text.clone());
+        }
+        if let Subject::Paths(socket, _) = &subject
+            && text == NO_ANSWER
+            && let Some(problem) = stays_silent(socket)
+        {
+            self.exit(&problem.into());
+        }
+    }
+
+    fn time_out(&self, timeout: Duration) {
+        let Some(subject) = lock(&self.subject).clone() else { return };
+        let why = format!("timed out after {} waiting for {}", span(timeout), subject.describe());
+        let failure = Failure::new(Code::TryAgain, format!("cannot {}: {why}", self.action));
+        self.exit(&failure.hint(self.hint));
+    }
+
+    /// Exits the process, unless the command has finished in the meantime.
+    fn exit(&self, failure: &Failure) {
+        let subject = lock(&self.subject);
+        if subject.is_some() {
+            say(&failure.render(), false);
+            std::process::exit(failure.code.number().into());
+        }
+    }
+}
+
+impl Subject {
+    fn describe(&self) -> String {
+        match self {
+            Subject::Text(text) => text.clone(),
+            Subject::Paths(socket, paths) => {
+                let rows = client::ask::<Vec<Row>>(Method::GET, socket, "/v1/status");
+                match block_on(async { tokio::time::timeout(QUERY_TIMEOUT, rows).await }) {
+                    Some(Ok(Ok(rows))) => printable(&awaited(&rows, paths)).into_owned(),
+                    _ => NO_ANSWER.to_owned(),
+                }
+            }
+        }
+    }
+}
+
+/// Describes what the children at and below `paths` are waiting for.
+fn awaited(rows: &[Row], paths: &[String]) -> String {
+    let index = Rows::new(rows);
+    let is_meant = |row: &&Row| paths.is_empty() || paths.iter().any(|path| is_within(&row.path, path));
+    let busy = rows.iter().filter(is_meant).filter(|row| is_moving(row) || row.state == State::Waiting);
+    // A request also waits while the supervisor is busy with a sibling.
+    let siblings = paths.iter().filter_map(|path| index.moving_child(parent(path)?));
+    let cause = busy.chain(siblings).find_map(|row| match index.cause(row) {
+        Cause::Moving(cause) => Some(next_change(cause)),
+        Cause::Stuck(_) => None,
+    });
+    cause.unwrap_or_else(|| match paths.first() {
+        Some(path) => format!("the operation on {path} to finish"),
+        None => "the operation to finish".to_owned(),
+    })
+}
+
+/// Returns the error to report if the daemon accepts a query and does not answer it.
+fn stays_silent(socket: &Path) -> Option<Problem> {
+    block_on(async {
+        let query = tokio::time::timeout(MAX_SILENCE, client::open(Method::GET, socket, "/v1"));
+        query.await.err()?;
+        Some(client::silent(socket, MAX_SILENCE).await)
+    })?
+}
+
+fn block_on<T>(future: impl Future<Output = T>) -> Option<T> {
+    Some(tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?.block_on(future))
+}
+
+/// Prints a message on a line of its own on standard error. `resume`: repeat the interrupted line on a terminal.
+fn say(text: &str, resume: bool) {
+    let open = lock(&OPEN_LINE);
+    report::say(format_args!("{}{text}", if open.is_empty() { "" } else { "\n" }));
+    if resume && std::io::stdout().is_terminal() && std::io::stderr().is_terminal() {
+        report::print(&open);
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
